@@ -62,7 +62,7 @@ impl Rules {
     /// The replicated state has the history of calls, and entries tell how many requests wait.
     pub const HISTORY: Rules = Rules(2);
 
-    /// Windows count a call for a period from its end, when that is known: it cannot arrive any more.
+    /// Windows count a call for a period from its end if it was fast, or if programs are late.
     pub const CALLS_COUNT_FROM_THEIR_END: Rules = Rules(3);
 
     /// A refusal makes only those calls wait that it concerns.

@@ -35,6 +35,7 @@ scripts! {
     a_lowered_tolerance_counts_for_new_calls
     a_window_that_opens_with_a_lost_call_stays_open
     a_call_counts_from_its_end
+    calls_of_late_programs_count_from_their_end
     a_call_counted_until_the_tolerance_at_first
     a_bucket_has_room_for_late_calls
     an_operation_costs_what_the_resource_says

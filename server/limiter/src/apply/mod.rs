@@ -13,6 +13,7 @@
 
 mod acquire;
 mod alternatives;
+mod arrival;
 mod availability;
 pub(crate) mod budget;
 mod budget_claim;

@@ -13,9 +13,9 @@ use smallvec::SmallVec;
 use super::{
     Limiter,
     acquire::{Decision, Plan, choose_key, is_sooner},
+    arrival::was_answered,
     budget::{BudgetContext, budget_of},
     operations,
-    release::was_answered,
     request::{self, CallLabels, Demand},
 };
 use crate::{

@@ -2,7 +2,7 @@
 //! weighed.
 
 use super::{
-    Limiter,
+    Limiter, arrival,
     budget::BudgetContext,
     budget_debit::{Settlement, Whole},
     coalesce::check_result,
@@ -14,14 +14,11 @@ use super::{
 use crate::{
     model::{
         CallChange, CallOutcome, CommandOutcome, CommandResult, MAX_AMOUNT, PermitId, Rejection, Release,
-        Span, Stamp, Violation,
+        Stamp, Violation,
     },
     rules::Rules,
     state::{Counters, LimitState, Permit, ResourceState, terms_of},
 };
-
-/// How long after a permit went back unused calls count until their tolerance is over.
-const PUNCTUAL_AFTER: Span = Span::from_secs(60);
 
 impl Limiter {
     /// Gives back a permit that nobody was left to receive, as if the call was never sent. But if a retry of
@@ -79,13 +76,7 @@ impl Limiter {
             state.conditions.note_trouble(release.permit);
         }
         let circuit_change = report::apply_feedback(state, &call, answer.as_deref(), newest, now);
-        if self.rules >= Rules::CALLS_COUNT_FROM_THEIR_END {
-            match *outcome {
-                CallOutcome::NotSent => state.unsent_at = Some(now.cluster),
-                outcome if was_answered(outcome) && is_punctual(state, now) => note_end(state, &permit, now),
-                _ => {}
-            }
-        }
+        arrival::note_release(state, &permit, *outcome, (self.rules, now));
         if self.rules >= Rules::RELEASED_KEYS_ARE_REMEMBERED
             && !permit.key.is_empty()
             && !crate::seeded_bug!("released-keys-are-forgotten")
@@ -134,26 +125,6 @@ fn settle(state: &mut ResourceState, permit: &mut Permit, release: &Release, now
     }
     if release.outcome != CallOutcome::NotSent {
         debit_new_dimensions(state, permit, release, now);
-    }
-}
-
-/// Whether the vendor has answered the call, which therefore arrives no later than now. After a failure, something between here
-/// and the vendor may still be about to deliver it.
-pub(super) fn was_answered(outcome: CallOutcome) -> bool {
-    matches!(outcome, CallOutcome::Ok | CallOutcome::ClientError | CallOutcome::Throttled)
-}
-
-/// Whether no permit went back unused of late. Programs that receive permits too late also send some calls after the tolerance: those find
-/// room at the vendor only if the others count until theirs is over.
-pub(super) fn is_punctual(state: &ResourceState, now: Stamp) -> bool {
-    state.unsent_at.is_none_or(|at| now.cluster.since(at) > PUNCTUAL_AFTER)
-}
-
-fn note_end(state: &mut ResourceState, permit: &Permit, now: Stamp) {
-    for debited in &permit.debits {
-        let Some(at) = state.position(debited.limit) else { continue };
-        let ResourceState { definition, limits, .. } = &mut *state;
-        limits[at].note_end(terms_of(definition, &definition.limits[at]), debited, now);
     }
 }
 

@@ -1,22 +1,21 @@
 //! Feedback: how the outcomes of calls and the answers of vendors change circuits, paces, pauses and limits.
 
 use super::{
-    Limiter, known_operations,
+    Limiter, arrival, known_operations,
     last_entry::is_failure,
     refusal,
-    release::is_punctual,
     request::{self, CallLabels},
     vendor_block::{self, BlockResult},
     vendor_figures,
 };
 use crate::{
     model::{
-        Anchor, CallChange, CallOutcome, Called, CircuitChange, CommandOutcome, CommandResult, FeedbackRules,
-        HoldBack, Label, LimitKind, Pause, PermitId, Rejection, Report, Resource, ResourceName, Span, Stamp,
+        CallChange, CallOutcome, Called, CircuitChange, CommandOutcome, CommandResult, FeedbackRules,
+        HoldBack, Label, Pause, PermitId, Rejection, Report, Resource, ResourceName, Span, Stamp,
         VendorAnswer, Violation,
     },
     rules::Rules,
-    state::{Counters, Gate, Permit, RefusalWait, ReleasedCall, ResourceState, terms_of},
+    state::{Gate, Permit, RefusalWait, ReleasedCall, ResourceState},
 };
 
 /// A call about which something is reported.
@@ -140,7 +139,7 @@ pub(super) fn apply_feedback(
     now: Stamp,
 ) -> Option<CircuitChange> {
     if let Some(permit) = call.granted.filter(|_| call.outcome == CallOutcome::Ok) {
-        note_arrival(state, permit, (call.rules, now));
+        arrival::note_served(state, permit, (call.rules, now));
     }
     if !call.key.is_empty() && !state.definition.keys.contains(call.key) {
         // The key was removed, and reports about it no longer matter.
@@ -203,26 +202,6 @@ pub(super) fn apply_feedback(
         }
     }
     circuit_change
-}
-
-/// The vendor has served the call of the permit: windows that open with a request have opened by then.
-fn note_arrival(state: &mut ResourceState, permit: &Permit, (rules, now): (Rules, Stamp)) {
-    let by = (rules >= Rules::CALLS_COUNT_FROM_THEIR_END && is_punctual(state, now)).then_some(now);
-    for debited in &permit.debits {
-        let Some(at) = state.position(debited.limit) else { continue };
-        let ResourceState { definition, limits, .. } = &mut *state;
-        let limit = &definition.limits[at];
-        let opens_with_a_request = matches!(
-            &limit.kind,
-            LimitKind::FixedWindow(window) if window.anchor == Anchor::FirstRequest
-        );
-        if opens_with_a_request
-            && let Counters::Rate(counters) = &mut limits[at].counters
-            && let Some(counter) = counters.get_mut(&debited.scope_value)
-        {
-            counter.note_arrival(terms_of(definition, limit), &debited.debit, by);
-        }
-    }
 }
 
 /// Whether the outcome is a sign of trouble. Trouble counts once per call; a success may be reported twice.

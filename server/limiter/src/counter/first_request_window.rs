@@ -109,13 +109,12 @@ impl FirstRequestWindowCounter {
         if window != self.opened_at || self.floats {
             return;
         }
+        // As if it had been granted then. A window that has closed stays closed.
+        let at = by.filter(|by| self.is_open(rules, *by)).map_or(at, |by| by - rules.tolerance);
         match self.arrival {
-            Arrival::Assumed => {}
+            Arrival::Assumed if by.is_none() => {}
             Arrival::Awaited => (self.arrival, self.opens_by) = (Arrival::Known, at),
-            Arrival::Known => self.opens_by = self.opens_by.min(at),
-        }
-        if let Some(by) = by {
-            self.opens_by = self.opens_by.min(by - rules.tolerance);
+            Arrival::Assumed | Arrival::Known => self.opens_by = self.opens_by.min(at),
         }
     }
 

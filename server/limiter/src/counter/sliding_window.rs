@@ -10,7 +10,8 @@
 //! were still counted, and the grant at g made sure that their sum is at most the amount.
 //!
 //! A call that has ended at e arrived by then, so it counts until `e + period`: as if it had been granted at `e − tolerance`. The proof
-//! holds for it, too: it arrived at x or later, hence `e ≥ x ≥ g − period`, and at g it still counted.
+//! holds for it, too: it arrived at x or later, hence `e ≥ x ≥ g − period`, and at g it still counted. That covers a call that came
+//! after its tolerance as well, if its end is known while it counts.
 //!
 //! Sums are kept up as calls come; a sub-bucket that counts no more is dropped by a later debit. It is kept for a quarter of the
 //! period, as far as the memory for it is there anyway: what a vendor says it had left is compared with what was left here
@@ -123,21 +124,19 @@ impl SlidingWindowCounter {
         self.sub_buckets[youngest].index
     }
 
-    /// The call that was counted at `place` has ended, and weighs `amount`.
+    /// The call that was counted at `place` has ended, and weighs `amount`. If it still counts, it does for a period from now.
     pub(super) fn note_end(&mut self, rules: Rules<'_>, place: Place, amount: u64, now: ClusterTime) {
         let Place::Sliding { width_ns, index } = place else { return };
-        let earlier = rules.index_of(now - rules.tolerance);
-        let Some(position) = self.position(index).filter(|_| width_ns == rules.width_ns() && earlier < index)
-        else {
-            return;
-        };
+        let counts = width_ns == rules.width_ns() && now < rules.counts_until(index);
+        let Some(position) = self.position(index).filter(|_| counts) else { return };
+        let index = rules.index_of(now - rules.tolerance);
         let moved = self.sub_buckets[position].used.min(amount);
         self.sub_buckets[position].used -= moved;
         self.sum -= u128::from(moved);
-        let position = match self.sub_buckets.binary_search_by_key(&earlier, |sub| sub.index) {
+        let position = match self.sub_buckets.binary_search_by_key(&index, |sub| sub.index) {
             Ok(position) => position,
             Err(position) => {
-                self.sub_buckets.insert(position, SubBucket { index: earlier, used: 0 });
+                self.sub_buckets.insert(position, SubBucket { index, used: 0 });
                 position
             }
         };

@@ -72,9 +72,9 @@ pub(crate) struct ResourceState {
     /// Refusals that concern only some calls of a key.
     #[cbor(n(17), default, skip_if = "RefusedScopes::is_default")]
     pub refused: LazyDefault<RefusedScopes>,
-    /// When a permit last went back because its call was not sent.
+    /// When a program last returned a permit that was too old to be used.
     #[n(18)]
-    pub unsent_at: Option<ClusterTime>,
+    pub late_at: Option<ClusterTime>,
 }
 
 /// Identifies a limit's state within its resource, for ever: a limit that is removed and added again under the same name is
@@ -128,7 +128,7 @@ impl ResourceState {
             counted_for: None,
             created_by: None,
             refused: LazyDefault::default(),
-            unsent_at: None,
+            late_at: None,
         };
         let definition = state.definition.clone();
         state.limits =
@@ -282,7 +282,7 @@ impl ResourceState {
             counted_for: None,
             created_by: None,
             refused: self.refused.clone(),
-            unsent_at: self.unsent_at,
+            late_at: self.late_at,
         }
     }
 

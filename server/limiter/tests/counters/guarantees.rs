@@ -21,7 +21,8 @@ fn arrivals(history: &History, delays: &[u64]) -> Vec<(u64, u64)> {
     let delay = |i: usize| Span(delays[i % delays.len()] % (history.rules.tolerance.as_nanos() + 1));
     let arrival = |(i, call): (usize, &Call)| {
         let latest = call.arrived_by.unwrap_or(ClusterTime(u64::MAX));
-        ((call.at.cluster + delay(i)).min(latest).0, call.amount)
+        let is_late = call.may_be_late && delays[i % delays.len()] > 0;
+        (if is_late { latest } else { (call.at.cluster + delay(i)).min(latest) }.0, call.amount)
     };
     let mut arrivals: Vec<_> = sent(history).enumerate().map(arrival).collect();
     arrivals.sort_unstable();

@@ -153,6 +153,8 @@ pub struct Call {
     pub sent: bool,
     /// It has arrived by then, if that is known.
     pub arrived_by: Option<ClusterTime>,
+    /// It may have arrived as late as that, whatever the tolerance: it ended while a sliding window counted it.
+    pub may_be_late: bool,
     pub debit: Debit,
 }
 
@@ -193,7 +195,14 @@ impl History {
 
     pub fn debit(&mut self, amount: u64) {
         let debit = self.counter.debit(self.rules.terms(), amount, self.now);
-        self.calls.push(Call { at: self.now, amount, sent: true, arrived_by: None, debit });
+        self.calls.push(Call {
+            at: self.now,
+            amount,
+            sent: true,
+            arrived_by: None,
+            may_be_late: false,
+            debit,
+        });
     }
 
     fn acquire(&mut self, amount: u64, patient: bool) {
@@ -239,6 +248,8 @@ impl History {
         let call = &mut self.calls[call];
         self.counter.note_end(self.rules.terms(), &call.debit, self.now);
         call.arrived_by = Some(self.now.cluster);
+        call.may_be_late = matches!(&self.rules.kind, LimitKind::SlidingWindow(window)
+            if self.now.cluster <= call.at.cluster + window.period + self.rules.tolerance);
     }
 
     /// A call whose permit has not ended.
