@@ -5,7 +5,7 @@ _default:
 
 # Three nodes on loopback with sample resources, and the lines to paste next
 cluster *ARGS:
-    cargo run --release -- dev {{ ARGS }}
+    cargo run -- dev {{ ARGS }}
 
 # Lints, documentation and tests, and changes nothing; `just ci` simulates clusters as well
 verify:
@@ -27,7 +27,7 @@ fix:
 
 # A fleet that calls a vendor like HubSpot with backoff alone, then through three nodes
 demo *ARGS:
-    cargo run --release -- demo {{ ARGS }}
+    cargo run -- demo {{ ARGS }}
 
 # What a vendor sees of 200 workers in four processes, for minutes, with 50,000 that wait; the tests have a short form
 e2e *ARGS:
