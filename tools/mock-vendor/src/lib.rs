@@ -1,5 +1,5 @@
-//! A vendor of one's own: an HTTP server that counts and refuses calls as HubSpot, Salesforce, Salesloft and Apollo say that
-//! they do, and remembers every call, so that a test can ask the *vendor* how a fleet behaved.
+//! A vendor of one's own: an HTTP server that counts and refuses calls as HubSpot, Salesforce, Salesloft, Apollo and Shopify say
+//! that they do, and remembers every call, so that a test can ask the *vendor* how a fleet behaved.
 //!
 //! It is written from what the vendors document and shares no code with the limiter. Where the documentation leaves something
 //! open, the reading is taken that is hardest on callers:
@@ -40,7 +40,9 @@ mod tests;
 mod traffic;
 mod vendor;
 
-pub use account::{apollo::Apollo, hubspot::HubSpot, salesforce::Salesforce, salesloft::Salesloft};
+pub use account::{
+    apollo::Apollo, hubspot::HubSpot, salesforce::Salesforce, salesloft::Salesloft, shopify::Shopify,
+};
 pub use call::{BEFORE_HEADER, LABEL_HEADER, STREAMS_HEADER, TAKES_HEADER};
 pub use ledger::{Call, Ledger, Verdict};
 pub use mock_vendor::MockVendor;

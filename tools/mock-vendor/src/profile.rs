@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use tokio::time::Instant;
 
 use crate::account::{
-    Account, apollo::Apollo, hubspot::HubSpot, salesforce::Salesforce, salesloft::Salesloft,
+    Account, apollo::Apollo, hubspot::HubSpot, salesforce::Salesforce, salesloft::Salesloft, shopify::Shopify,
 };
 
 /// The limits of one vendor.
@@ -19,6 +19,8 @@ pub enum Rules {
     Salesloft(Salesloft),
     /// A minute, an hour, a day.
     Apollo(Apollo),
+    /// A bucket that leaks.
+    Shopify(Shopify),
 }
 
 /// What a mock vendor is to be like.
@@ -44,6 +46,7 @@ impl Profile {
             Rules::Salesforce(figures) => Rules::Salesforce(figures.faster(factor)),
             Rules::Salesloft(figures) => Rules::Salesloft(figures.faster(factor)),
             Rules::Apollo(figures) => Rules::Apollo(figures.faster(factor)),
+            Rules::Shopify(figures) => Rules::Shopify(figures.faster(factor)),
         };
         Profile { rules, latency: *self.latency.start() / factor..=*self.latency.end() / factor, ..self }
     }
@@ -60,6 +63,7 @@ impl Profile {
             Rules::Salesforce(figures) => Box::new(figures.open()),
             Rules::Salesloft(figures) => Box::new(figures.open()),
             Rules::Apollo(figures) => Box::new(figures.open()),
+            Rules::Shopify(figures) => Box::new(figures.open(now)),
         }
     }
 }
@@ -91,5 +95,11 @@ impl From<Salesloft> for Profile {
 impl From<Apollo> for Profile {
     fn from(figures: Apollo) -> Profile {
         Rules::Apollo(figures).into()
+    }
+}
+
+impl From<Shopify> for Profile {
+    fn from(figures: Shopify) -> Profile {
+        Rules::Shopify(figures).into()
     }
 }

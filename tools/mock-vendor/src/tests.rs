@@ -13,8 +13,8 @@ use tokio::{
 use tower::ServiceExt;
 
 use crate::{
-    Apollo, HubSpot, MockVendor, Outage, Profile, Salesforce, Salesloft, TAKES_HEADER, Tightening, Verdict,
-    serve::router, vendor::Vendor,
+    Apollo, HubSpot, MockVendor, Outage, Profile, Salesforce, Salesloft, Shopify, TAKES_HEADER, Tightening,
+    Verdict, serve::router, vendor::Vendor,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -274,4 +274,17 @@ async fn a_deletion_is_answered_without_a_body() {
     assert_eq!(response.status(), StatusCode::NO_CONTENT);
     assert!(response.headers().contains_key("x-hubspot-ratelimit-remaining"));
     assert!(to_bytes(response.into_body(), 1).await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn shopify_takes_a_burst_and_then_what_leaks() {
+    let vendor = vendor(Shopify::STANDARD);
+    let (accepted, refusal) = exhaust(&vendor, "/admin/api/products.json").await;
+    assert_eq!((accepted, refusal.status), (40, StatusCode::TOO_MANY_REQUESTS));
+    assert_eq!(refusal.header("X-Shopify-Shop-Api-Call-Limit"), Some("40/40"));
+
+    sleep(SECOND * 3).await;
+    assert_eq!(exhaust(&vendor, "/admin/api/products.json").await.0, 6);
+    sleep(SECOND * 60).await;
+    assert_eq!(exhaust(&vendor, "/admin/api/products.json").await.0, 40);
 }

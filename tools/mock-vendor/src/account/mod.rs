@@ -4,6 +4,7 @@ pub mod apollo;
 pub mod hubspot;
 pub mod salesforce;
 pub mod salesloft;
+pub mod shopify;
 
 use http::StatusCode;
 use serde_json::Value;
