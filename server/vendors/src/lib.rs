@@ -42,7 +42,8 @@
 //! ```
 //!
 //! Read in this order: `profile.rs` (the description of a vendor's format), `report.rs` (the result), `read.rs` (how a
-//! profile produces a report), then the formats of single values: `count.rs`, `time.rs`, `items.rs`.
+//! profile produces a report), `scope.rs` (which calls a refusal concerns), then the formats of single values: `count.rs`,
+//! `time.rs`, `items.rs`.
 
 // `clippy.toml` bans the float types by name; this catches floats whose type is inferred.
 #![deny(clippy::float_arithmetic)]
@@ -54,6 +55,7 @@ pub mod preset;
 mod profile;
 mod read;
 mod report;
+mod scope;
 mod time;
 
 pub use self::{

@@ -1,6 +1,10 @@
 //! The profile of a vendor: where its responses state its limits, and in which format.
 
-use std::{collections::BTreeSet, iter, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    time::Duration,
+};
 
 use http::{
     HeaderName,
@@ -21,6 +25,8 @@ pub struct Profile {
     /// The limits that refill steadily. The reset of such a limit says when all of it is there again, and the next call can go
     /// long before that.
     pub buckets: BTreeSet<LimitName>,
+    /// The labels by which each limit selects the calls that it counts; none if it counts all calls with the key.
+    pub call_labels: BTreeMap<LimitName, Vec<CallLabel>>,
 }
 
 /// What a header means.
@@ -78,6 +84,10 @@ pub struct Sign {
     pub header: Option<Condition>,
     /// Which limit was exceeded. `None`: the vendor does not say.
     pub limit: Option<LimitName>,
+    /// The limit that is taken to be exceeded if the response names none. It only affects calls that this limit counts.
+    pub presumed_limit: Option<LimitName>,
+    /// The words of a message that are followed by the time to retry, in any [`TimeFormat`] without spaces.
+    pub time_follows: Option<String>,
     /// How long to wait at the least, by the vendor's documentation.
     pub wait: Option<Duration>,
     /// How long to wait if the response does not say.
@@ -133,6 +143,8 @@ impl Sign {
             except_codes: Vec::new(),
             header: None,
             limit: None,
+            presumed_limit: None,
+            time_follows: None,
             wait: None,
             default_wait: None,
             concerns: None,
@@ -164,7 +176,7 @@ impl Condition {
 }
 
 impl<'a> VendorResponse<'a> {
-    fn codes(&self) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn codes(&self) -> impl Iterator<Item = &'a str> {
         self.codes.iter().copied().filter(|code| !code.is_empty())
     }
 

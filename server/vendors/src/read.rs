@@ -6,7 +6,7 @@ use http::header::{AGE, DATE, RETRY_AFTER};
 use jiff::Timestamp;
 
 use crate::{
-    HeaderMeaning, HeaderRule, Problem, Profile, Report, Standing, TimeFormat, VendorResponse,
+    HeaderMeaning, HeaderRule, Problem, Profile, Report, Sign, Standing, TimeFormat, VendorResponse,
     count::{amount, count, used_of_limit},
     items,
     time::{answered_at, time_left},
@@ -48,8 +48,8 @@ impl Profile {
         let over = report.standings.iter_mut().filter(|(limit, standing)| is_over(*limit, standing));
         over.for_each(|(_, standing)| standing.remaining = None);
         if report.limited {
-            // Signs go from the general to the particular.
-            report.concerns = signs.iter().rev().find_map(|sign| sign.concerns.clone());
+            self.set_scope(&signs, &mut report);
+            signs.iter().for_each(|sign| sign.read_time(response, received_at, &mut report));
             let said = report.retry_after.filter(|wait| !wait.is_zero());
             let windows = report.exhausted.iter().filter(|limit| !self.buckets.contains(*limit));
             let resets = windows.filter_map(|limit| report.standings.get(limit)?.resets_in);
@@ -60,6 +60,21 @@ impl Profile {
             report.retry_after = wait.max(signs.iter().filter_map(|sign| sign.wait).max());
         }
         report
+    }
+}
+
+impl Sign {
+    /// Reads the time to retry from a message that has one.
+    fn read_time(&self, response: &VendorResponse<'_>, received_at: Timestamp, report: &mut Report) {
+        let Some(words) = self.time_follows.as_deref() else { return };
+        let times =
+            response.codes().filter_map(|message| message.split_once(words)?.1.split_whitespace().next());
+        for time in times.map(|time| time.trim_end_matches(['.', ',', ';', ')'])) {
+            match time_left(TimeFormat::Any, time, received_at) {
+                Ok(wait) => report.wait(wait),
+                Err(problem) => report.ignore("body", time.as_bytes(), problem),
+            }
+        }
     }
 }
 

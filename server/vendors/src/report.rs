@@ -20,8 +20,11 @@ const IGNORED_VALUE_MAX: usize = 100;
 pub struct Report {
     /// The vendor refused the call because of a limit.
     pub limited: bool,
-    /// The limits of which nothing is left: those that the vendor's refusal names, and those with 0 remaining.
+    /// The limits of which nothing is left: those that the vendor's refusal names, and those with 0 remaining. A refusal of all
+    /// calls has no limits here that count only some.
     pub exhausted: BTreeSet<LimitName>,
+    /// The limit that is taken to be exhausted if it counts the refused call. Only for a refusal that names no limit.
+    pub presumed_limit: Option<LimitName>,
     /// How long to send nothing, from when the response came: what `Retry-After` says (in responses that are errors). If the
     /// call was refused and the response does not say, until the last of the exhausted windows resets, else the time that
     /// the vendor's documentation gives. At most [`WAIT_MAX`].
@@ -52,7 +55,7 @@ pub struct Standing {
 /// A value that made no sense, and so changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ignored {
-    /// The header's name.
+    /// The header's name, or `body`.
     pub header: String,
     /// What it said, escaped, and cut after 100 bytes.
     pub value: String,

@@ -73,7 +73,8 @@ fn vendor_answer(reading: &ParsedResponse, status: u32, jitter: u64) -> VendorAn
     let reason = format!("{} answered {status}", reading.vendor);
     // This text is a valid label: the name of a vendor and a status are short, and have no control characters.
     let reason = Label::new(&reason).unwrap_or_default();
-    let exhausted = report.exhausted.iter().filter(|_| report.limited).take(Resource::MAX_LIMITS);
+    let exhausted = report.exhausted.iter().chain(&report.presumed_limit);
+    let exhausted = exhausted.filter(|_| report.limited).take(Resource::MAX_LIMITS);
     let limits = report.standings.iter().take(Resource::MAX_LIMITS).map(|(limit, standing)| ReportedLimit {
         limit: limit.clone(),
         amount: standing.limit,

@@ -56,7 +56,8 @@ fn repeated<'n>(names: impl Iterator<Item = &'n String>) -> BTreeSet<&'n String>
 /// The limits that the rules for headers and the signs refer to.
 fn referenced_limits(preset: &Preset) -> impl Iterator<Item = &LimitName> {
     let by_headers = preset.profile.headers.iter().filter_map(|rule| HeaderMeaning::limit(&rule.reading));
-    by_headers.chain(preset.profile.signs.iter().filter_map(|sign| sign.limit.as_ref()))
+    let by_signs = preset.profile.signs.iter().flat_map(|sign| sign.limit.iter().chain(&sign.presumed_limit));
+    by_headers.chain(by_signs)
 }
 
 fn has_limit(preset: &Preset, name: &LimitName) -> bool {

@@ -42,6 +42,7 @@
 mod check;
 mod expand;
 mod files;
+mod plan_limits;
 mod presets;
 mod profile;
 mod read;

@@ -28,6 +28,8 @@
 //! status = 503
 //! header = { header = "Retry-After" }   # it is there, whatever it `is`
 //! concerns = ["operation"]              # calls of the same operation; `[]`: all with the key
+//! presumed_limit = "message"            # for the calls that this limit counts, it is the exhausted one
+//! time_follows = "Retry after"          # in a message, the time to retry follows these words
 //! ```
 //!
 //! Where a file says nothing of the status 429, it means what it means in HTTP: a refusal.
@@ -113,7 +115,9 @@ fn reading<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option
         Gives::Limit => HeaderMeaning::Limit(limit(reader, section)?),
         Gives::Remaining => HeaderMeaning::Remaining(limit(reader, section)?),
         Gives::UsedOfLimit => HeaderMeaning::UsedOfLimit(limit(reader, section)?),
-        Gives::Reset => HeaderMeaning::Reset(optional_limit(reader, section), format(reader, section)?),
+        Gives::Reset => {
+            HeaderMeaning::Reset(optional_limit(reader, section, "limit"), format(reader, section)?)
+        }
         Gives::Cost => HeaderMeaning::Cost,
     })
 }
@@ -130,13 +134,17 @@ fn limit<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<L
     if !section.has("limit") {
         reader.reject(section, "limit", "is required: the name of a limit");
     }
-    optional_limit(reader, section)
+    optional_limit(reader, section, "limit")
 }
 
-fn optional_limit<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<LimitName> {
-    let name: String = reader.text(section, "limit")?;
+fn optional_limit<'i>(
+    reader: &mut Reader<'i>,
+    section: &mut Section<'_, 'i>,
+    key: &str,
+) -> Option<LimitName> {
+    let name: String = reader.text(section, key)?;
     let limit = LimitName::new(&name);
-    limit.map_err(|problem| reader.reject(section, "limit", problem)).ok()
+    limit.map_err(|problem| reader.reject(section, key, problem)).ok()
 }
 
 fn header_name<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Option<HeaderName> {
@@ -165,7 +173,9 @@ fn sign<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<Sig
         code_contains: reader.text(&mut section, "code_contains"),
         except_codes: reader.texts(&mut section, "except_codes").unwrap_or_default(),
         header: condition(reader, &mut section, "header"),
-        limit: optional_limit(reader, &mut section),
+        limit: optional_limit(reader, &mut section, "limit"),
+        presumed_limit: optional_limit(reader, &mut section, "presumed_limit"),
+        time_follows: reader.text(&mut section, "time_follows"),
         wait: wait(reader, &mut section, "wait"),
         default_wait: wait(reader, &mut section, "default_wait"),
         concerns: concerns(reader, &mut section),

@@ -1,7 +1,5 @@
 //! Reads presets from TOML.
 
-use std::collections::BTreeSet;
-
 use jiff::civil::Date;
 use prost_types::Duration;
 use tollgate_definitions::{
@@ -11,10 +9,11 @@ use tollgate_definitions::{
 
 use super::{
     Allowance, CONFIDENCES, Confidence, FaultyPreset, Operation, Parameter, Plan, Preset, Provenance,
-    check::check, profile::profile,
+    check::check,
+    plan_limits::{buckets, call_labels},
+    profile::profile,
 };
-use tollgate_limiter::LimitName;
-use tollgate_proto::v1::{self, limit::Kind};
+use tollgate_proto::v1;
 
 const EXAMPLE: &str = "`tollgate preset show --toml hubspot`";
 
@@ -63,6 +62,7 @@ fn preset<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>, text: &str) -
         text: text.to_owned(),
     };
     preset.profile.buckets = buckets(&preset.plans);
+    preset.profile.call_labels = call_labels(&preset.plans);
     (preset, lines)
 }
 
@@ -77,14 +77,6 @@ fn code_at<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Vec<Strin
         reader.reject(root, "code_at", "must be a JSON pointer such as /error/code");
     }
     places
-}
-
-/// The limits that are buckets in any plan.
-fn buckets(plans: &[Plan]) -> BTreeSet<LimitName> {
-    let is_bucket =
-        |limit: &&v1::Limit| matches!(limit.kind, Some(Kind::TokenBucket(_) | Kind::LeakyBucket(_)));
-    let limits = plans.iter().flat_map(|plan| &plan.limits).filter(is_bucket);
-    limits.filter_map(|limit| LimitName::new(&limit.name).ok()).collect()
 }
 
 /// What all plans share, unless they state otherwise.

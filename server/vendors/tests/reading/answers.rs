@@ -299,3 +299,16 @@ fn the_last_sign_that_says_so_tells_whom_a_refusal_concerns() {
     assert_eq!(read(&profile, 429, &[], "PROJECT").concerns, concerns(&[]));
     assert_eq!(read(&Profile::standard(), 429, &[], "").concerns, None);
 }
+
+#[test]
+fn a_message_may_say_when_to_retry() {
+    let sign = Sign { time_follows: Some("Retry after".to_owned()), ..Sign::status(429) };
+    let profile = Profile { signs: vec![sign], ..Profile::default() };
+    let wait = |message| read(&profile, 429, &[], message).retry_after.map(|wait| wait.as_secs());
+    assert_eq!(wait("Too many.  Retry after 2026-11-22T10:15:00.000Z (Mail sending)"), Some(900));
+    assert_eq!(wait("Retry after 20s."), Some(20));
+    for message in ["Too many", "Retry after", "Retry after lunch", "Retry after 1999-01-01T00:00:00Z"] {
+        assert_eq!(wait(message), None, "{message}");
+    }
+    assert_eq!(read(&profile, 429, &[], "Retry after lunch").ignored[0].value, "lunch");
+}

@@ -1,8 +1,10 @@
 //! Refusals as vendors send them, in `refusals/VENDOR`: each begins with where it was found and when, and with what is read from it.
-//! Make an answer with `curl --include`; where a source shows only a part of one, so does the file.
+//! Make an answer with `curl --include`; where a source shows only a part of one, so does the file. An answer with
+//! a time in its body has a line `received:`, with the moment at which the test reads it.
 
 use std::{fs, path::Path, time::Duration};
 
+use jiff::Timestamp;
 use tollgate_limiter::CallLabel;
 use tollgate_vendors::{Profile, Report, Sign, VendorResponse, preset::Presets};
 
@@ -11,6 +13,7 @@ use crate::received_at;
 /// A refusal of the files.
 struct Refusal {
     reads: String,
+    received_at: Timestamp,
     status: u16,
     headers: Vec<(String, String)>,
     body: String,
@@ -36,6 +39,7 @@ fn refusal(text: &str) -> Refusal {
     };
     Refusal {
         reads: field("reads:").expect("what is read from it").to_owned(),
+        received_at: field("received:").map_or_else(received_at, |time| time.parse().unwrap()),
         status: status.parse().unwrap(),
         headers: lines.map(header).collect(),
         body: body.to_owned(),
@@ -48,7 +52,7 @@ impl Refusal {
             self.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
         let codes: Vec<_> = codes.iter().map(String::as_str).collect();
         let response = VendorResponse { status: self.status, headers: &headers, codes: &codes };
-        profile.read(&response, received_at())
+        profile.read(&response, self.received_at)
     }
 }
 
@@ -88,13 +92,27 @@ fn refusals_are_read_as_their_vendors_mean_them() {
 fn every_sign_of_a_refusal_has_a_recorded_one() {
     for preset in Presets::embedded().iter() {
         let refusals = refusals(&preset.vendor);
-        // What every preset has that says nothing of it.
-        let standard = Sign::status(429);
-        for sign in preset.profile.signs.iter().filter(|sign| **sign != standard) {
+        // HTTP itself documents the plain 429.
+        let is_plain = |sign: &Sign| Sign { concerns: None, ..sign.clone() } == Sign::status(429);
+        for sign in preset.profile.signs.iter().filter(|sign| !is_plain(sign)) {
             let profile = Profile { signs: vec![sign.clone()], ..Profile::default() };
             let is_shown =
                 |refusal: &Refusal| refusal.read(&profile, &preset.codes_in(refusal.body.as_bytes())).limited;
             assert!(refusals.iter().any(is_shown), "{}: {sign:?}", preset.vendor);
+        }
+    }
+}
+
+/// This includes the plain 429, which a preset gets without `concerns` if its file does not mention that status.
+#[test]
+fn every_built_in_sign_states_what_it_concerns() {
+    for preset in Presets::embedded().iter() {
+        for sign in &preset.profile.signs {
+            assert!(sign.concerns.is_some(), "{}: {sign:?}", preset.vendor);
+            if let Some(limit) = &sign.limit {
+                let by_limit = preset.profile.call_labels.get(limit);
+                assert_eq!(sign.concerns.as_ref(), by_limit, "{}: {sign:?}", preset.vendor);
+            }
         }
     }
 }

@@ -1,0 +1,37 @@
+//! What the reading of responses needs to know about the limits of a preset. A response is read without knowing the plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tollgate_limiter::{CallLabel, LimitName};
+use tollgate_proto::v1::{self, Scope, limit::Kind};
+
+use super::Plan;
+use crate::scope::shared_labels;
+
+/// The limits that are buckets in any plan.
+pub fn buckets(plans: &[Plan]) -> BTreeSet<LimitName> {
+    let is_bucket =
+        |limit: &&v1::Limit| matches!(limit.kind, Some(Kind::TokenBucket(_) | Kind::LeakyBucket(_)));
+    let limits = plans.iter().flat_map(|plan| &plan.limits).filter(is_bucket);
+    limits.filter_map(|limit| LimitName::new(&limit.name).ok()).collect()
+}
+
+/// The labels by which each limit selects calls in all plans that have it.
+pub fn call_labels(plans: &[Plan]) -> BTreeMap<LimitName, Vec<CallLabel>> {
+    let mut by_limit = BTreeMap::new();
+    for limit in plans.iter().flat_map(|plan| &plan.limits) {
+        let Ok(name) = LimitName::new(&limit.name) else { continue };
+        let shared = by_limit.entry(name).or_insert_with(|| labels_of(limit));
+        *shared = shared_labels(labels_of(limit), shared);
+    }
+    by_limit
+}
+
+fn labels_of(limit: &v1::Limit) -> Vec<CallLabel> {
+    let selects = [
+        (CallLabel::Operation, !limit.operations.is_empty()),
+        (CallLabel::Consumer, limit.scope() == Scope::Consumer),
+        (CallLabel::Subject, limit.scope() == Scope::Subject),
+    ];
+    selects.into_iter().filter_map(|(label, selects)| selects.then_some(label)).collect()
+}
