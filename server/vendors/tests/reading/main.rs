@@ -4,9 +4,11 @@
 
 mod answers;
 mod counts;
+mod fleet;
 mod hostile;
 mod refusals;
 mod times;
+mod waiting;
 
 use http::HeaderName;
 use jiff::Timestamp;

@@ -1,0 +1,114 @@
+//! A limiter with one resource, whose calls a vendor refuses: the way from a file of resources and a raw response to decisions.
+
+use tollgate_definitions::message::definition;
+use tollgate_limiter::{
+    Acquire, CallOutcome, Command, CommandOutcome, Label, Limiter, Release, Resource, Rules, Span, Stamp,
+    WallTime,
+};
+use tollgate_proto::v1::VendorFeedback;
+use tollgate_vendors::{
+    feedback::{FeedbackContext, interpret},
+    preset::Presets,
+};
+
+use crate::received_at;
+
+/// A limit of all calls, with a name that no preset has.
+pub const OWN_LIMIT: &str =
+    "[[resource.limit]]\nname = 'mine'\nkind = 'sliding_window'\namount = 130000\nperiod = '10s'";
+
+/// Calls are written `operation@subject`; either part may be missing.
+pub struct Fleet {
+    limiter: Limiter,
+    resource: Resource,
+    presets: Presets,
+    now: Stamp,
+}
+
+impl Fleet {
+    /// The resource that a plan stands for.
+    pub fn of_plan(plan: &str) -> Fleet {
+        Fleet::new(Presets::embedded(), &format!("preset = '{plan}'"))
+    }
+
+    /// The same with a limit of all calls added.
+    pub fn with_overall_limit(plan: &str) -> Fleet {
+        Fleet::new(Presets::embedded(), &format!("preset = '{plan}'\n{OWN_LIMIT}"))
+    }
+
+    /// A resource that uses the preset only to read responses.
+    pub fn with_own_limit(vendor: &str) -> Fleet {
+        Fleet::new(Presets::embedded(), &format!("feedback.vendor = '{vendor}'\n{OWN_LIMIT}"))
+    }
+
+    pub fn new(presets: &Presets, lines: &str) -> Fleet {
+        let mut resources = presets.read_resources(&format!("[[resource]]\nname = 'acme'\n{lines}")).unwrap();
+        let resource = definition(resources.remove(0)).unwrap();
+        let wall = WallTime(received_at().as_nanosecond().try_into().unwrap());
+        let now = Stamp { wall, ..Stamp::default() };
+        let mut fleet =
+            Fleet { limiter: Limiter::new(Rules::LATEST), resource, presets: presets.clone(), now };
+        fleet.apply(fleet.resource.clone().into());
+        fleet
+    }
+
+    /// Makes a call, and reports that the vendor refused it.
+    pub fn refused(mut self, call: &str, feedback: &VendorFeedback) -> Fleet {
+        let CommandOutcome::Granted(grant) = self.acquire(call) else { panic!("{call} is denied") };
+        let rules = (*self.resource.feedback).clone();
+        let context =
+            FeedbackContext { presets: &self.presets, received_at: self.now.wall, rules, jitter: 0 };
+        let read = interpret(Some(feedback), None, &context);
+        assert_eq!(read.outcome, CallOutcome::Throttled);
+        let answer = Some(Box::new(read.answer));
+        self.apply(Command::Release(Release { answer, ..Release::with(grant.permit, read.outcome) }));
+        self
+    }
+
+    pub fn after_seconds(mut self, seconds: u64) -> Fleet {
+        self.now = self.now.after(Span::from_secs(seconds));
+        self
+    }
+
+    /// Each call is denied.
+    #[track_caller]
+    pub fn holds(mut self, calls: &[&str]) -> Fleet {
+        for call in calls {
+            assert!(matches!(self.acquire(call), CommandOutcome::Denied(_)), "{call} goes on");
+        }
+        self
+    }
+
+    /// Each call is granted.
+    #[track_caller]
+    pub fn grants(mut self, calls: &[&str]) -> Fleet {
+        for call in calls {
+            let outcome = self.acquire(call);
+            assert!(matches!(outcome, CommandOutcome::Granted(_)), "{call}: {outcome:?}");
+        }
+        self
+    }
+
+    /// Whether a pace is in force for all calls: of ten calls by different subjects at once, some are denied.
+    pub fn is_paced(&mut self, operation: &str) -> bool {
+        (0..10)
+            .any(|at| matches!(self.acquire(&format!("{operation}@other-{at}")), CommandOutcome::Denied(_)))
+    }
+
+    fn acquire(&mut self, call: &str) -> CommandOutcome {
+        let (operation, subject) = call.split_once('@').unwrap_or((call, ""));
+        let [operation, subject] = [operation, subject].map(|label| Label::new(label).unwrap());
+        self.apply(Acquire { operation, subject, ..Acquire::new(self.resource.name.clone()) }.into())
+    }
+
+    fn apply(&mut self, command: Command) -> CommandOutcome {
+        let mut results = Vec::new();
+        self.limiter.apply(self.now, &[command], &mut results);
+        results.remove(0).unwrap()
+    }
+}
+
+pub fn answer(status: u32, headers: &[(&str, &str)], body: &str) -> VendorFeedback {
+    let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    VendorFeedback { status, headers, body: body.as_bytes().to_vec(), ..VendorFeedback::default() }
+}
