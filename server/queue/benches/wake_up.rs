@@ -100,7 +100,7 @@ impl Leader {
         });
         let freed = self.limiter.freed_by(&release).expect("the permit holds the slot");
         self.apply(release);
-        self.queue.freed(&freed);
+        self.queue.freed(&freed, &self.limiter);
         let turns = self.queue.take_turns(&self.limiter, self.now, &|_| true, &|_| None, 1_000);
         assert_eq!(turns.len(), 1, "one slot, one turn");
         for turn in turns {

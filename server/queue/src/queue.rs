@@ -124,8 +124,9 @@ impl<C> WaitingQueue<C> {
     }
 
     /// Something was given back. Call [`Limiter::freed_by`] before the command is applied, and this with its
-    /// result afterwards.
-    pub fn freed(&mut self, freed: &Freed) {
+    /// result afterwards. The command may also have reported a refusal that holds only some requests of a flow.
+    pub fn freed(&mut self, freed: &Freed, limiter: &Limiter) {
+        self.regroup(&freed.resource, limiter);
         if !seeded_bug!("lost-wake-up") {
             self.wake_resource(&freed.resource, |resource_queue| resource_queue.wake(freed));
         }

@@ -361,7 +361,7 @@ impl World {
         let freed = self.limiter.freed_by(&command);
         let mut answers = Vec::new();
         self.limiter.apply(stamp, &[command], &mut answers);
-        freed.into_iter().for_each(|freed| self.queue.freed(&freed));
+        freed.into_iter().for_each(|freed| self.queue.freed(&freed, &self.limiter));
         answers.pop().unwrap()
     }
 

@@ -163,7 +163,7 @@ impl Script {
         let freed = self.limiter.freed_by(&change);
         let mut answers = Vec::new();
         self.limiter.apply(self.now.stamp, &[change], &mut answers);
-        freed.into_iter().for_each(|freed| self.queue.freed(&freed));
+        freed.into_iter().for_each(|freed| self.queue.freed(&freed, &self.limiter));
         answers.pop().ok_or_else(|| "no answer".into())
     }
 

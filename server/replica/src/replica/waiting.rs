@@ -173,7 +173,7 @@ impl<C> Replica<C> {
             && limiter.has_slots(&freed.resource)
         {
             draft.claims.add(&freed.resource, draft.entry.commands().len());
-            waiters.queue.freed(&freed);
+            waiters.queue.freed(&freed, limiter);
         }
     }
 
@@ -254,7 +254,7 @@ impl<C> Replica<C> {
         let Some(leadership) = &mut self.leadership else { return };
         let queue = &mut leadership.waiters.queue;
         if !queue.is_empty() {
-            freed.iter().for_each(|freed| queue.freed(freed));
+            freed.iter().for_each(|freed| queue.freed(freed, self.machine.limiter()));
             let changed = entry.commands.iter().zip(answers).filter_map(|(command, answer)| match answer {
                 Ok(CommandOutcome::Denied(_)) | Err(_) => untouched_by(command),
                 Ok(_) => changed_by(command),

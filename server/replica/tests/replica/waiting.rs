@@ -75,6 +75,27 @@ fn a_released_slot_goes_to_the_first_who_waits_at_once() {
 }
 
 #[test]
+fn a_slot_that_is_released_with_a_refusal_goes_to_a_call_that_is_not_refused() {
+    with_seeds(|seed| {
+        let mut cluster = Cluster::found(seed, 3);
+        let leader = define(&mut cluster, with_slots(1));
+        let of = |call, operation| with(call, |acquire| acquire.operation = Label::new(operation).unwrap());
+        let permit = granted(&cluster.ask(of(acquire(""), "audit"))).permit;
+        let [refused, other] = ["audit", "pulls"].map(|operation| {
+            let call = cluster.call(leader, of(waiting(operation, MINUTE_MS), operation));
+            cluster.run(100);
+            call
+        });
+        let (wait, concerns) = (Some(Span::from_secs(1_500)), Some(vec![CallLabel::Operation]));
+        let answer = Some(Box::new(VendorAnswer { wait, concerns, ..VendorAnswer::default() }));
+        let release = Release { answer, ..Release::with(permit, CallOutcome::Throttled) };
+        cluster.call(leader, command(Command::Release(release)));
+        assert!(granted_after(&mut cluster, other) <= 2 * PROMPT_MS, "seed {seed}");
+        assert_eq!(cluster.reply(refused), None, "seed {seed}");
+    });
+}
+
+#[test]
 fn freed_capacity_costs_one_proposal_however_many_wait() {
     let mut cluster = Cluster::found(1, 3);
     let leader = define(&mut cluster, with_slots(1));
