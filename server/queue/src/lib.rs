@@ -10,7 +10,8 @@
 //! ([`Line::Limit`]: its counter for this scope value, or a budget's share of that counter), a gate
 //! ([`Line::Gate`]: a pause, a key out of use, opening hours), the rationed permits that are granted while
 //! the vendor is unwell, or refuses calls like this one ([`Line::Ration`]), or a call that another request makes
-//! for it ([`Line::Call`]). A request that pins no key waits in the line for any key.
+//! for it ([`Line::Call`]). A request that pins no key waits in the line for any key, unless the vendor
+//! refuses it with one of them: then it waits with the refused calls, and keeps nobody from that key.
 //!
 //! **No overtaking.** A request passes a line only if nobody with precedence waits there. It is granted when
 //! the limiter has room for it and nobody with precedence waits in a line of any limit that it debits;

@@ -23,6 +23,7 @@ macro_rules! scripts {
 
 scripts! {
     refused_calls_hold_nobody_else
+    a_call_that_is_refused_with_one_key_leaves_it_to_others
     what_is_urgent_is_not_passed_at_a_second_limit
     a_result_is_had_by_all_that_wait_for_it
     a_failed_call_is_the_next_ones

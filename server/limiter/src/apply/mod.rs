@@ -6,7 +6,7 @@
 //! budgets let a consumer have) → `headroom.rs` (which key has the most room) → `grant.rs` (debit
 //! everything). The leader's cheap refusal ([`Limiter::refuse`]) takes the same way up to the evaluation, so
 //! the two can never disagree; and so does what the waiting queue learns about the requests in it
-//! (`queue_view.rs`).
+//! (`queue_view.rs`, `obstacle.rs`).
 //!
 //! Limits apply to the operations that their patterns match (`operations.rs`). `known_operations.rs` finds those that no pattern
 //! does, and `spelling.rs` the way in which the definition spells one.
@@ -30,6 +30,7 @@ mod headroom;
 mod known_operations;
 mod last_entry;
 mod monitoring;
+mod obstacle;
 pub(crate) mod operations;
 mod queue_view;
 mod refusal;
@@ -56,7 +57,8 @@ use minicbor::{Decode, Encode, encode::Write};
 use self::{counters::CounterBytes, last_entry::LastEntry};
 pub use self::{
     monitoring::{ResourceFigures, ResourcesCopy},
-    queue_view::{Freed, Grouping, Line, Obstacle, Passage, Signature},
+    obstacle::Obstacle,
+    queue_view::{Freed, Grouping, Line, Passage, Signature},
     spelling::Spelling,
 };
 use crate::{

@@ -1,4 +1,4 @@
-//! What the waiting queue learns about a request: what blocks it, what it would debit, and which waiters a
+//! What the waiting queue learns about a request: what it would debit, and which waiters a
 //! release may let pass.
 //!
 //! Nothing here changes the state. The leader's waiting queue (crate `tollgate-queue`) uses it to choose
@@ -12,20 +12,20 @@ use smallvec::SmallVec;
 
 use super::{
     Limiter,
-    acquire::{Decision, Plan, choose_key, is_sooner},
+    acquire::{Decision, Plan},
     arrival::was_answered,
     budget::{BudgetContext, budget_of},
     operations,
-    request::{self, CallLabels, Demand},
+    request::{CallLabels, Demand},
 };
 use crate::{
     model::{
-        Acquire, Budget, BudgetCause, BudgetName, CallOutcome, CallScope, CallShapes, CoalesceKey, Command,
-        CommandResult, Denial, DenialReason, ExhaustedLimit, Label, Limit, LimitKind, LimitName, PermitId,
-        Queueing, Rejection, Release, Report, Resource, ResourceName, Scope, Span, Stamp, VendorAnswer,
+        Acquire, Budget, BudgetName, CallOutcome, CallScope, CallShapes, CoalesceKey, Command, CommandResult,
+        Denial, Label, Limit, LimitKind, LimitName, PermitId, Queueing, Rejection, Release, Report, Resource,
+        ResourceName, Scope, Span, Stamp, VendorAnswer,
     },
     rules::Rules,
-    state::{Gate, ResourceState, Resources, Shared},
+    state::{ResourceState, Resources, Shared},
 };
 
 /// Little is lost while grants are further apart than so many times the idle time.
@@ -74,16 +74,6 @@ pub struct Passage {
     /// How long until the reserve of the consumer's budget covers the request, so that it no longer passes
     /// this line. Absent where that never happens; only set for lines of limits themselves.
     pub covered_in: Option<Span>,
-}
-
-/// What blocks a denied request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
-    /// The line in which it waits.
-    pub line: Line,
-    /// How long until the line frees, if nobody else acquires or releases anything and no operator gives an
-    /// order: exact. Absent where only an order frees it.
-    pub frees_in: Option<Span>,
 }
 
 /// What a request draws on under one definition: the key that it pins, the counters of the limits that apply,
@@ -160,89 +150,6 @@ impl Limiter {
             Decision::Replay(_) | Decision::Share(_) => Ok(Vec::new()),
             Decision::Grant => Ok(passages(&plan)),
         })
-    }
-
-    /// The line in which a request waits that this limiter has denied at `stamp`, and when that frees.
-    pub fn obstacle(&self, stamp: Stamp, denial: &Denial, acquire: &Acquire) -> Obstacle {
-        let choice = acquire.choice(denial.alternative);
-        let acquire = choice.as_deref().unwrap_or(acquire);
-        let obstacle = self.obstacle_of(denial, acquire);
-        let is_shut = matches!(&obstacle.line, Line::Gate { budget: None, .. } | Line::Ration { .. });
-        match self.resources.get(&acquire.resource).filter(|_| is_shut && acquire.key.is_empty()) {
-            Some(state) => self.obstacle_for_any_key(state, acquire, self.now.max(stamp), obstacle),
-            None => obstacle,
-        }
-    }
-
-    /// Where keys are unavailable, all requests that would take any key wait in one line, whatever else
-    /// blocks them. So a request that finds one key available waits for the limit that has no room on that
-    /// key, even if it can have another key sooner; and if no key is available, it is checked when the first
-    /// one is.
-    fn obstacle_for_any_key(
-        &self,
-        state: &ResourceState,
-        acquire: &Acquire,
-        now: Stamp,
-        obstacle: Obstacle,
-    ) -> Obstacle {
-        let Obstacle { mut line, mut frees_in } = obstacle;
-        let mut soonest: Option<Denial> = None;
-        for key in &state.definition.keys {
-            if let Gate::Shut { opens_in, .. } =
-                request::gate(state, &CallLabels::of(acquire, key), now.cluster)
-            {
-                frees_in = frees_in.into_iter().chain(opens_in).min();
-                continue;
-            }
-            let pinned = Acquire { key: key.clone(), ..acquire.clone() };
-            if let Err(denial) = choose_key(state, &pinned, now, &mut Plan::default())
-                && soonest.as_ref().is_none_or(|soonest| is_sooner(&denial, soonest))
-            {
-                line = self.obstacle_of(&denial, acquire).line;
-                soonest = Some(denial);
-            }
-        }
-        Obstacle { line, frees_in }
-    }
-
-    fn obstacle_of(&self, denial: &Denial, acquire: &Acquire) -> Obstacle {
-        if denial.reason == DenialReason::CallUnderWay
-            && let Some(key) = acquire.coalesce_key.clone()
-        {
-            return Obstacle { line: Line::Call { key }, frees_in: denial.retry_after };
-        }
-        let key = acquire.key.clone();
-        let binding = denial.limit.as_ref().and_then(|limit| {
-            let exhausted = denial.exhausted.iter().filter(|exhausted| exhausted.limit == *limit);
-            exhausted.max_by_key(|exhausted| exhausted.retry_after)
-        });
-        let ration = |of: &Label, calls: &Option<Box<CallScope>>, pinned, wait| {
-            let key = if of.is_empty() { Label::default() } else { pinned };
-            let calls = CallScope { key, ..calls.as_deref().cloned().unwrap_or_default() };
-            Obstacle { line: Line::Ration { calls }, frees_in: wait }
-        };
-        match (&denial.reason, binding) {
-            (DenialReason::Paused { key: of, pause, calls: calls @ Some(_) }, _) => {
-                ration(of, calls, key, pause.left)
-            }
-            (DenialReason::Paused { pause, .. }, _) => {
-                Obstacle { line: Line::Gate { key, budget: None }, frees_in: pause.left }
-            }
-            (DenialReason::CircuitOpen { key: of, circuit }, _) => ration(of, &None, key, Some(circuit.left)),
-            (DenialReason::Paced { key: of, pace, calls }, None) => {
-                ration(of, calls, key, Some(pace.next_in))
-            }
-            (DenialReason::BudgetExhausted { budget }, Some(exhausted)) => match exhausted.budget {
-                Some(BudgetCause::Schedule) => Obstacle {
-                    line: Line::Gate { key, budget: budget.clone() },
-                    frees_in: denial.retry_after,
-                },
-                Some(BudgetCause::Ceiling) => self.limit_line(acquire, exhausted, budget.clone()),
-                Some(BudgetCause::Reserve) | None => self.limit_or_share_line(acquire, exhausted),
-            },
-            (_, Some(exhausted)) => self.limit_or_share_line(acquire, exhausted),
-            (_, None) => Obstacle { line: Line::Gate { key, budget: None }, frees_in: denial.retry_after },
-        }
     }
 
     /// What decides which requests of a consumer queue up behind one another. Empty if the resource does not
@@ -373,36 +280,8 @@ impl Limiter {
         self.definition(name).and_then(|resource| budget_of(resource, consumer))
     }
 
-    fn definition(&self, name: &ResourceName) -> Option<&Resource> {
+    pub(super) fn definition(&self, name: &ResourceName) -> Option<&Resource> {
         self.resources.get(name).map(|state| &*state.definition)
-    }
-
-    /// A consumer whose budget has a reserve waits in the line of that budget: in the shared line, those who
-    /// wait for what is left beside the reserves would keep it from what is reserved for it.
-    fn limit_or_share_line(&self, acquire: &Acquire, exhausted: &ExhaustedLimit) -> Obstacle {
-        let resource = self.definition(&acquire.resource);
-        let budget = resource.and_then(|resource| budget_of(resource, &acquire.consumer));
-        let reserved = budget.filter(|budget| {
-            let mut shares = budget.shares.iter();
-            shares.any(|share| share.limit == exhausted.limit && share.reserve_percent > 0)
-        });
-        self.limit_line(acquire, exhausted, reserved.map(|budget| budget.name.clone()))
-    }
-
-    fn limit_line(
-        &self,
-        acquire: &Acquire,
-        exhausted: &ExhaustedLimit,
-        budget: Option<BudgetName>,
-    ) -> Obstacle {
-        let resource = self.definition(&acquire.resource);
-        let is_by_key = resource.is_some_and(|resource| {
-            resource.limits.iter().any(|limit| limit.name == exhausted.limit && limit.scope == Scope::Key)
-        });
-        let any_key = is_by_key && acquire.key.is_empty();
-        let scope_value = if any_key { Label::default() } else { exhausted.scope_value.clone() };
-        let line = Line::Limit { limit: exhausted.limit.clone(), scope_value, budget };
-        Obstacle { line, frees_in: Some(exhausted.retry_after) }
     }
 
     fn freed_with(&self, permit: PermitId, is_settled: bool, changes_pace: bool) -> Option<Freed> {

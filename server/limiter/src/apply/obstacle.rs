@@ -1,0 +1,163 @@
+//! The line of the waiting queue in which a denied request stands, and when it is checked again.
+
+use super::{
+    Limiter,
+    acquire::{Plan, choose_key, is_sooner},
+    budget::budget_of,
+    queue_view::Line,
+    request::{self, CallLabels},
+};
+use crate::{
+    model::{
+        Acquire, BudgetCause, BudgetName, CallScope, Denial, DenialReason, ExhaustedLimit, Label, LimitName,
+        Resource, Scope, Span, Stamp,
+    },
+    state::{Gate, ResourceState},
+};
+
+/// How often a request is checked that waits for one key while the vendor refuses it with another.
+const OTHER_KEYS_EVERY: Span = Span::from_millis(100);
+
+/// What blocks a denied request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
+    /// The line in which it waits.
+    pub line: Line,
+    /// How long until the line frees, if nobody else acquires or releases anything and no operator gives an
+    /// order: exact, or sooner where no release wakes the line. Absent where only an order frees it.
+    pub frees_in: Option<Span>,
+}
+
+impl Limiter {
+    /// The line in which a request waits that this limiter has denied at `stamp`, and when that frees.
+    pub fn obstacle(&self, stamp: Stamp, denial: &Denial, acquire: &Acquire) -> Obstacle {
+        let choice = acquire.choice(denial.alternative);
+        let acquire = choice.as_deref().unwrap_or(acquire);
+        let obstacle = self.obstacle_of(denial, acquire);
+        let is_shut = matches!(&obstacle.line, Line::Gate { budget: None, .. } | Line::Ration { .. });
+        let state = self.resources.get(&acquire.resource).filter(|_| acquire.key.is_empty());
+        let (Some(state), now) = (state, self.now.max(stamp)) else { return obstacle };
+        let obstacle =
+            if is_shut { self.obstacle_for_any_key(state, acquire, now, obstacle) } else { obstacle };
+        beside_refused_key(state, acquire, now, obstacle)
+    }
+
+    /// Where keys are unavailable, all requests that would take any key wait in one line, whatever else
+    /// blocks them. So a request that finds one key available waits for the limit that has no room on that
+    /// key, even if it can have another key sooner; and if no key is available, it is checked when the first
+    /// one is.
+    fn obstacle_for_any_key(
+        &self,
+        state: &ResourceState,
+        acquire: &Acquire,
+        now: Stamp,
+        obstacle: Obstacle,
+    ) -> Obstacle {
+        let Obstacle { mut line, mut frees_in } = obstacle;
+        let mut soonest: Option<Denial> = None;
+        for key in &state.definition.keys {
+            if let Gate::Shut { opens_in, .. } =
+                request::gate(state, &CallLabels::of(acquire, key), now.cluster)
+            {
+                frees_in = frees_in.into_iter().chain(opens_in).min();
+                continue;
+            }
+            let pinned = Acquire { key: key.clone(), ..acquire.clone() };
+            if let Err(denial) = choose_key(state, &pinned, now, &mut Plan::default())
+                && soonest.as_ref().is_none_or(|soonest| is_sooner(&denial, soonest))
+            {
+                line = self.obstacle_of(&denial, acquire).line;
+                soonest = Some(denial);
+            }
+        }
+        Obstacle { line, frees_in }
+    }
+
+    fn obstacle_of(&self, denial: &Denial, acquire: &Acquire) -> Obstacle {
+        if denial.reason == DenialReason::CallUnderWay
+            && let Some(key) = acquire.coalesce_key.clone()
+        {
+            return Obstacle { line: Line::Call { key }, frees_in: denial.retry_after };
+        }
+        let key = acquire.key.clone();
+        let binding = denial.limit.as_ref().and_then(|limit| {
+            let exhausted = denial.exhausted.iter().filter(|exhausted| exhausted.limit == *limit);
+            exhausted.max_by_key(|exhausted| exhausted.retry_after)
+        });
+        let ration = |of: &Label, calls: &Option<Box<CallScope>>, pinned, wait| {
+            let key = if of.is_empty() { Label::default() } else { pinned };
+            let calls = CallScope { key, ..calls.as_deref().cloned().unwrap_or_default() };
+            Obstacle { line: Line::Ration { calls }, frees_in: wait }
+        };
+        match (&denial.reason, binding) {
+            (DenialReason::Paused { key: of, pause, calls: calls @ Some(_) }, _) => {
+                ration(of, calls, key, pause.left)
+            }
+            (DenialReason::Paused { pause, .. }, _) => {
+                Obstacle { line: Line::Gate { key, budget: None }, frees_in: pause.left }
+            }
+            (DenialReason::CircuitOpen { key: of, circuit }, _) => ration(of, &None, key, Some(circuit.left)),
+            (DenialReason::Paced { key: of, pace, calls }, None) => {
+                ration(of, calls, key, Some(pace.next_in))
+            }
+            (DenialReason::BudgetExhausted { budget }, Some(exhausted)) => match exhausted.budget {
+                Some(BudgetCause::Schedule) => Obstacle {
+                    line: Line::Gate { key, budget: budget.clone() },
+                    frees_in: denial.retry_after,
+                },
+                Some(BudgetCause::Ceiling) => self.limit_line(acquire, exhausted, budget.clone()),
+                Some(BudgetCause::Reserve) | None => self.limit_or_share_line(acquire, exhausted),
+            },
+            (_, Some(exhausted)) => self.limit_or_share_line(acquire, exhausted),
+            (_, None) => Obstacle { line: Line::Gate { key, budget: None }, frees_in: denial.retry_after },
+        }
+    }
+
+    /// A consumer whose budget has a reserve waits in the line of that budget: in the shared line, those who
+    /// wait for what is left beside the reserves would keep it from what is reserved for it.
+    fn limit_or_share_line(&self, acquire: &Acquire, exhausted: &ExhaustedLimit) -> Obstacle {
+        let resource = self.definition(&acquire.resource);
+        let budget = resource.and_then(|resource| budget_of(resource, &acquire.consumer));
+        let reserved = budget.filter(|budget| {
+            let mut shares = budget.shares.iter();
+            shares.any(|share| share.limit == exhausted.limit && share.reserve_percent > 0)
+        });
+        self.limit_line(acquire, exhausted, reserved.map(|budget| budget.name.clone()))
+    }
+
+    fn limit_line(
+        &self,
+        acquire: &Acquire,
+        exhausted: &ExhaustedLimit,
+        budget: Option<BudgetName>,
+    ) -> Obstacle {
+        let resource = self.definition(&acquire.resource);
+        let is_by_key = resource.is_some_and(|resource| counts_by_key(resource, &exhausted.limit));
+        let any_key = is_by_key && acquire.key.is_empty();
+        let scope_value = if any_key { Label::default() } else { exhausted.scope_value.clone() };
+        let line = Line::Limit { limit: exhausted.limit.clone(), scope_value, budget };
+        Obstacle { line, frees_in: Some(exhausted.retry_after) }
+    }
+}
+
+/// A request that the vendor refuses with one key must not stand in the line for any key: the requests behind it could use that key. It
+/// waits with the calls that were refused like it.
+fn beside_refused_key(state: &ResourceState, acquire: &Acquire, now: Stamp, obstacle: Obstacle) -> Obstacle {
+    let Line::Limit { limit, .. } = &obstacle.line else { return obstacle };
+    if state.refused.is_empty() || !counts_by_key(&state.definition, limit) {
+        return obstacle;
+    }
+    let refused = |key| match state.refused.gate(&CallLabels::of(acquire, key).scope(), now.cluster) {
+        Gate::Shut {
+            reason: DenialReason::Paused { calls, .. } | DenialReason::Paced { calls, .. }, ..
+        } => calls,
+        _ => None,
+    };
+    let Some(calls) = state.definition.keys.iter().find_map(refused) else { return obstacle };
+    let line = Line::Ration { calls: CallScope { key: Label::default(), ..*calls } };
+    Obstacle { line, frees_in: obstacle.frees_in.into_iter().chain([OTHER_KEYS_EVERY]).min() }
+}
+
+fn counts_by_key(resource: &Resource, name: &LimitName) -> bool {
+    resource.limits.iter().any(|limit| limit.name == *name && limit.scope == Scope::Key)
+}
