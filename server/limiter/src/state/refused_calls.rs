@@ -93,7 +93,7 @@ impl RefusedScopes {
             return true;
         }
         let recovery = rates.rules.pace_recovery;
-        if !self.has_room_for(calls, recovery, now) {
+        if !self.has_room_for(calls, now) {
             return false;
         }
         self.shapes.add(calls.shape());
@@ -210,12 +210,13 @@ impl RefusedScopes {
         scopes.filter_map(|(calls, _)| self.by_scope.get(&calls).map(|refused| (calls, refused)))
     }
 
-    fn has_room_for(&mut self, calls: &CallScope, recovery: Span, now: ClusterTime) -> bool {
+    /// A full table forgets the scopes that wait no more, with their paces: that is better than to hold all calls.
+    fn has_room_for(&mut self, calls: &CallScope, now: ClusterTime) -> bool {
         if self.by_scope.contains_key(calls) {
             return true;
         }
         if self.by_scope.len() >= SCOPES_MAX {
-            self.remove_all(|_, refused| refused.is_over(recovery, now));
+            self.remove_all(|_, refused| refused.until <= now);
         }
         self.by_scope.len() < SCOPES_MAX
     }
@@ -268,4 +269,26 @@ impl RefusedScope {
 fn backoff(in_row: u32) -> Span {
     let doubled = 1u64.checked_shl(in_row.saturating_sub(1)).unwrap_or(u64::MAX);
     Span(SHORTEST_WAIT.0.saturating_mul(doubled)).min(LONGEST_WAIT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::FeedbackRules;
+
+    #[test]
+    fn only_scopes_that_still_wait_fill_the_table() {
+        let (mut scopes, rules) = (RefusedScopes::default(), FeedbackRules::default());
+        let mut refuse = |mailbox: usize, wait, now| {
+            let calls =
+                CallScope { subject: Label::new(&mailbox.to_string()).unwrap(), ..CallScope::default() };
+            let rates = Rates { rules: &rules, by_limits: None };
+            scopes.refused(&calls, rates, (None, wait, &Label::default()), (PermitId(1), now))
+        };
+        let (start, second) = (ClusterTime::default(), Span::from_secs(1));
+        let waits = [RefusalWait::Said(second), RefusalWait::Unsaid];
+        assert!((0..SCOPES_MAX).all(|mailbox| refuse(mailbox, waits[mailbox % 2], start)));
+        assert!(!refuse(SCOPES_MAX, waits[0], start));
+        assert!((SCOPES_MAX..2 * SCOPES_MAX).all(|mailbox| refuse(mailbox, waits[0], start + second)));
+    }
 }
