@@ -1965,9 +1965,9 @@ pub struct Resource {
     #[prost(string, repeated, tag = "3")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How long after its grant a call may arrive at the vendor (`GrantedPermit.use_within`): 0 to 1 hour, and less than
-    /// half of the shortest window. A longer time is safer for slow workers, and wastes more of short windows. At 0, the
-    /// time is not checked. Default: a twentieth of the shortest window, but at least 200 ms (of windows under 800 ms a
-    /// quarter) and at most 500 ms.
+    /// half of the shortest window. A longer time is safer for slow workers, and wastes more of short windows when calls
+    /// are slow or not released. At 0, the time is not checked. Default: a twentieth of the shortest window, but at least
+    /// 200 ms (of windows under 800 ms a quarter) and at most 500 ms.
     #[prost(message, optional, tag = "4")]
     pub dispatch_tolerance: ::core::option::Option<::prost_types::Duration>,
     /// How long after its grant a permit without slots can still be released with a refund or a true cost: 0 to 1 hour,
@@ -2270,9 +2270,9 @@ pub struct Limit {
     /// Only watch this limit, do not enforce it. Use it to try a limit out.
     #[prost(bool, tag = "6")]
     pub shadow: bool,
-    /// What the limit was called before. When UpdateResource finds a limit of that name that the new definition no longer
-    /// has, this one takes over its state, so that the change of the name does not refill it. It must have the same kind,
-    /// scope and dimension. It changes nothing later, and may stay in the definition.
+    /// What the limit was called before. When UpdateResource finds a limit of that name, this one takes over its state, so
+    /// that the new name does not refill it. It must have the same kind, scope and dimension, and no other limit may take
+    /// the old name in the same change. It changes nothing later, and may stay in the definition.
     #[prost(string, tag = "12")]
     pub renamed_from: ::prost::alloc::string::String,
     /// The kind. Required.

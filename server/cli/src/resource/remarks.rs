@@ -1,5 +1,7 @@
 //! Remarks on definitions that are valid, and may not mean what they seem to.
 
+use std::time::Duration;
+
 use tollgate_client::v1::{Anchor, Limit, Resource, limit::Kind};
 use tollgate_definitions::message::definition;
 
@@ -7,17 +9,27 @@ use super::super::duration;
 
 const DAY: i64 = 24 * 3600;
 
-/// What to tell whoever applies the definition.
+/// Calls are this late on ordinary networks.
+const USUAL_DELAY: Duration = Duration::from_millis(200);
+
+/// Remarks on the limits of a definition.
 pub fn remarks(resource: &Resource) -> Vec<String> {
-    let remark = |limit: &Limit| Some(format!("{} {}: {}", resource.name, limit.name, on_window(limit)?));
+    let remark = |limit: &Limit| {
+        let remark = on_window(limit).or_else(|| on_bucket(resource, limit))?;
+        Some(format!("{} {}: {remark}", resource.name, limit.name))
+    };
     resource.limits.iter().filter_map(remark).collect()
 }
 
 /// Limits that lose their use by the change, and might be others under a new name.
 pub fn on_renames(from: &Resource, to: &Resource) -> Vec<String> {
     let (Ok(old), Ok(new)) = (definition(from.clone()), definition(to.clone())) else { return Vec::new() };
-    let remark = |(old, new)| {
-        format!("{} {new}: begins without use; if it was called {old}, add renamed_from = \"{old}\"", to.name)
+    let remark = |(old, new, difference)| {
+        let advice = match difference {
+            None => format!("if it was called {old}, add renamed_from = \"{old}\""),
+            Some(what) => format!("it cannot take over the use of {old}, which has another {what}"),
+        };
+        format!("{} {new}: begins without use; {advice}", to.name)
     };
     old.doubtful_renames(&new).into_iter().map(remark).collect()
 }
@@ -35,5 +47,58 @@ fn on_window(limit: &Limit) -> Option<String> {
             "windows of {length} begin on a Thursday, 00:00 UTC; anchor = \"week\" begins them on a day of your choice"
         )),
         _ => None,
+    }
+}
+
+/// A token bucket keeps back at most half of its capacity for late calls.
+fn on_bucket(resource: &Resource, limit: &Limit) -> Option<String> {
+    let Some(Kind::TokenBucket(bucket)) = limit.kind.as_ref().filter(|_| !limit.shadow) else { return None };
+    let tolerance = Duration::try_from(resource.dispatch_tolerance?).ok()?;
+    let period = Duration::try_from(bucket.refill_period?).ok()?;
+    let room_ms = period.as_millis() * u128::from(bucket.capacity.saturating_sub(1)) / 2;
+    let room_ms = room_ms.checked_div(bucket.refill_amount.into())?;
+    let refills_meanwhile = tolerance.as_nanos() * u128::from(bucket.refill_amount) >= period.as_nanos();
+    (refills_meanwhile && room_ms < tolerance.min(USUAL_DELAY).as_millis()).then(|| {
+        format!(
+            "has room only for calls that are {room_ms}ms late; a vendor whose bucket is just as small can refuse later ones, \
+             so define a lower rate than it allows"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tollgate_vendors::preset::Presets;
+
+    use super::{super::apply::parse_resources, *};
+
+    fn resource(limit: &str) -> Resource {
+        let text = format!("[[resource]]\nname = 'r'\n[[resource.limit]]\n{limit}");
+        parse_resources(&text, Presets::embedded()).unwrap().remove(0)
+    }
+
+    fn bucket(name: &str, capacity: u64, per_second: u64) -> Resource {
+        resource(&format!(
+            "name = '{name}'\nkind = 'token_bucket'\ncapacity = {capacity}\nrefill_amount = {per_second}\nrefill_period = '1s'"
+        ))
+    }
+
+    #[test]
+    fn a_bucket_without_room_for_late_calls_is_named() {
+        assert!(
+            remarks(&bucket("a", 10, 100))[0].starts_with("r a: has room only for calls that are 45ms late")
+        );
+        assert_eq!(remarks(&bucket("a", 40, 80)), [""; 0]);
+        assert_eq!(remarks(&bucket("a", 1, 1)), [""; 0]);
+    }
+
+    #[test]
+    fn a_limit_that_replaces_another_and_begins_without_use_is_named() {
+        let (old, slots) = (bucket("a", 10, 1), resource("name = 'b'\nkind = 'concurrency'\nslots = 1"));
+        let advice = "r b: begins without use; if it was called a, add renamed_from = \"a\"";
+        assert_eq!(on_renames(&old, &bucket("b", 20, 1)), [advice]);
+        assert!(on_renames(&old, &slots)[0].ends_with("the use of a, which has another kind"));
+        assert_eq!(on_renames(&old, &bucket("b", 10, 1)), [""; 0]);
+        assert_eq!(on_renames(&old, &bucket("a", 20, 1)), [""; 0]);
     }
 }

@@ -11,6 +11,9 @@ impl Resource {
     /// Every limit that would; fields are named by their path in `to`.
     pub fn check_change(&self, to: &Resource) -> Result<(), Vec<Violation>> {
         let violation = |(index, limit): (usize, &Limit)| {
+            if let Some(problem) = self.unclear_rename(limit, &to.limits[..index], to) {
+                return Some(Violation::new(format!("limits[{index}].renamed_from"), problem));
+            }
             if let Some(before) = self.limits.iter().find(|other| other.name == limit.name) {
                 let (what, field) = changed(before, limit)?;
                 let problem = format!(
@@ -30,6 +33,24 @@ impl Resource {
         };
         let violations: Vec<_> = to.limits.iter().enumerate().filter_map(violation).collect();
         if violations.is_empty() { Ok(()) } else { Err(violations) }
+    }
+
+    /// Why the limit cannot take over the state of the one that it newly names as its old self.
+    fn unclear_rename(&self, limit: &Limit, earlier: &[Limit], to: &Resource) -> Option<String> {
+        let namesake = self.limits.iter().find(|old| old.name == limit.name);
+        let is_new = namesake.is_none_or(|old| old.renamed_from != limit.renamed_from);
+        let old =
+            limit.renamed_from.as_ref().filter(|old| is_new && **old != limit.name && self.has_limit(old))?;
+        if namesake.is_some() || to.has_limit(old) {
+            let taken = if namesake.is_some() { &limit.name } else { old };
+            return Some(format!(
+                "`{taken}` would name another limit than now: free the name with one change, and use it again with the next, or leave this out"
+            ));
+        }
+        let twin = earlier
+            .iter()
+            .find(|other| other.renamed_from.as_ref() == Some(old) && !self.has_limit(&other.name))?;
+        Some(format!("`{}` takes over the state of `{old}` already: leave this out", twin.name))
     }
 
     /// For each limit of the next definition, the position here of the one whose state it takes over: the limit of the same name;
@@ -55,15 +76,19 @@ impl Resource {
         to.limits.iter().map(position).collect()
     }
 
-    /// The limits of the next definition that begin without use, and might be one of these under a new name: each with that one.
-    pub fn doubtful_renames<'a>(&'a self, to: &'a Resource) -> Vec<(&'a LimitName, &'a LimitName)> {
+    /// The limits of the next definition that begin without use, and might be one of these under a new name: each with that one, and
+    /// with what differs so that it cannot take over the state.
+    pub fn doubtful_renames<'a>(
+        &'a self,
+        to: &'a Resource,
+    ) -> Vec<(&'a LimitName, &'a LimitName, Option<&'static str>)> {
         let predecessors = self.predecessors(to);
-        let gone = |at: usize, old: &Limit| !to.has_limit(&old.name) && !predecessors.contains(&Some(at));
+        let gone = || self.limits.iter().enumerate().filter(|(at, _)| !predecessors.contains(&Some(*at)));
         let fresh = to.limits.iter().zip(&predecessors).filter(|(_, old)| old.is_none());
         let doubtful = fresh.filter_map(|(limit, _)| {
-            let mut old = self.limits.iter().enumerate();
-            let (_, old) = old.find(|(at, old)| gone(*at, old) && changed(old, limit).is_none())?;
-            Some((&old.name, &limit.name))
+            let olds =
+                gone().map(|(_, old)| (&old.name, &limit.name, changed(old, limit).map(|(what, _)| what)));
+            olds.min_by_key(|(.., difference)| difference.is_some())
         });
         doubtful.collect()
     }
