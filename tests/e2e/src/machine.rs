@@ -1,12 +1,14 @@
 //! Whether the machine stood still while a test measured something.
 //!
-//! A host that has too much to do takes a virtual machine away for a second, or half of the time, and a disk may take as long for a sync. What a fleet
-//! gets done meanwhile says nothing about Tollgate. So a share, a ratio or a quantile is judged on a machine that works: what
+//! A host that has too much to do takes a virtual machine away for a second, or half of the time, a disk may take as long for a sync, and other programs
+//! may take the processors. What a fleet gets done meanwhile says nothing about Tollgate. So a share, a ratio or a quantile is judged on a machine that works: what
 //! falls short while it stood still is measured again, and what never could be measured is said, on the standard error of the
 //! test. What must hold on every machine (no call too many, no slot lost) is no matter of this module.
 
+mod ticks;
+
 use std::{
-    fmt, fs,
+    fmt,
     io::{Write, stderr},
     sync::{
         Arc,
@@ -18,6 +20,8 @@ use std::{
 
 use tempfile::tempfile;
 use tokio::time::Instant;
+
+use self::ticks::Ticks;
 
 /// How often something is measured on a machine that stands still.
 const TRIES: usize = 3;
@@ -32,6 +36,9 @@ const USUAL: Duration = Duration::from_millis(50);
 /// What is left of patience: permits of these tests are good for 400 ms, and a bound is often a quarter off what is expected.
 const LONGEST: Duration = Duration::from_millis(200);
 const SHARE: f64 = 0.05;
+
+/// The part of the processors that other programs may use. The kernel's threads, which write for the nodes, are among them.
+const FOREIGN: f64 = 0.15;
 
 /// Lets a trial run that may fall short, as it says, for want of a machine; once more while the machine stood still.
 /// Returns whether it could be judged, and then it was good.
@@ -75,6 +82,8 @@ pub struct Stalls {
     pub watched: Duration,
     /// The part of the processors' time that the host took, in slices too short to be seen otherwise. Known on Linux.
     pub stolen: f64,
+    /// The part that other programs used. A thread that sleeps does not notice them: it runs first when it wakes. Known on Linux.
+    pub foreign: f64,
 }
 
 impl Watch {
@@ -100,7 +109,8 @@ impl Watch {
                     }
                     stalls.note(before.elapsed().saturating_sub(STEP));
                 }
-                Stalls { watched: began.elapsed(), stolen: Ticks::now().stolen_since(ticks), ..stalls }
+                let (stolen, foreign) = Ticks::now().lost_since(ticks);
+                Stalls { watched: began.elapsed(), stolen, foreign, ..stalls }
             }
         });
         Watch { is_over, watching: Some(watching) }
@@ -127,7 +137,8 @@ impl Drop for Watch {
 impl Stalls {
     /// Nothing that a test would notice.
     pub fn is_quiet(&self) -> bool {
-        self.longest < LONGEST && self.total < self.watched.mul_f64(SHARE) && self.stolen < SHARE
+        let stood_still = self.longest >= LONGEST || self.total >= self.watched.mul_f64(SHARE);
+        !stood_still && self.stolen < SHARE && self.foreign < FOREIGN
     }
 
     /// Why what fell short counts for nothing; none if nothing did.
@@ -147,38 +158,12 @@ impl Stalls {
 
 impl fmt::Display for Stalls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Stalls { longest, total, watched, stolen } = self;
-        let stolen = stolen * 100.0;
+        let Stalls { longest, total, watched, stolen, foreign } = self;
+        let (stolen, foreign) = (stolen * 100.0, foreign * 100.0);
         write!(
             f,
-            "it stood still for {total:.1?} of {watched:.1?}, for {longest:.1?} at once; {stolen:.0} % stolen"
+            "it stood still for {total:.1?} of {watched:.1?}, for {longest:.1?} at once; {stolen:.0} % stolen, {foreign:.0} % used by other programs"
         )
-    }
-}
-
-/// Of all processors since the machine started, by the system's count.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Ticks {
-    all: u64,
-    stolen: u64,
-}
-
-impl Ticks {
-    /// Nothing where the system does not tell.
-    fn now() -> Ticks {
-        fs::read_to_string("/proc/stat").map(|stat| Ticks::read(&stat)).unwrap_or_default()
-    }
-
-    /// The first line: user, nice, system, idle, iowait, irq, softirq, steal; guests are in user and nice (proc(5)).
-    fn read(stat: &str) -> Ticks {
-        let first = stat.lines().next().unwrap_or_default();
-        let ticks: Vec<u64> = first.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
-        Ticks { all: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or_default() }
-    }
-
-    fn stolen_since(self, before: Ticks) -> f64 {
-        let all = self.all.saturating_sub(before.all);
-        if all == 0 { 0.0 } else { self.stolen.saturating_sub(before.stolen) as f64 / all as f64 }
     }
 }
 
@@ -200,22 +185,17 @@ mod tests {
         assert!(!stalls(&[200]).is_quiet());
         assert!(!stalls(&[60; 9]).is_quiet());
         assert!(!Stalls { stolen: 0.2, ..stalls(&[3]) }.is_quiet());
-    }
-
-    #[test]
-    fn what_the_host_takes_is_read_from_the_first_line() {
-        let before = Ticks::read("cpu  100 0 50 850 0 0 0 0 0 0\ncpu0 1 2 3 4 5 6 7 8 0 0\n");
-        let after = Ticks::read("cpu  150 0 60 900 0 0 0 90 7 7\ncpu0 1 2 3 4 5 6 7 8 0 0\n");
-        assert_eq!(after, Ticks { all: 1_200, stolen: 90 });
-        assert_eq!(after.stolen_since(before), 0.45);
-        assert_eq!(Ticks::default().stolen_since(Ticks::default()), 0.0);
+        assert!(!Stalls { foreign: 0.2, ..stalls(&[3]) }.is_quiet());
     }
 
     #[test]
     fn what_falls_short_is_excused_while_the_machine_stands_still() {
         assert_eq!(stalls(&[900]).excuse(Ok(())), None);
         let excuse = stalls(&[900]).excuse(Err("3 % used".to_owned())).unwrap();
-        assert!(excuse.contains("for 900.0ms at once; 0 % stolen): 3 % used"), "{excuse}");
+        assert!(
+            excuse.contains("for 900.0ms at once; 0 % stolen, 0 % used by other programs): 3 % used"),
+            "{excuse}"
+        );
     }
 
     #[test]

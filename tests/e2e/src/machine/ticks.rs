@@ -1,0 +1,69 @@
+//! Who has had the processors, as Linux counts it (proc(5)). All counts are 0 on other systems.
+
+use std::{fs, process};
+
+/// Time of all processors since the machine started.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Ticks {
+    all: u64,
+    /// Taken by the host of a virtual machine.
+    stolen: u64,
+    /// Used by processes, except for the user time of those with a low priority, which give way to a test.
+    used: u64,
+    /// Used by this process and its children.
+    own: u64,
+}
+
+impl Ticks {
+    pub fn now() -> Ticks {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let numbered = entries.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok());
+        let stats = numbered.filter_map(|entry| fs::read_to_string(entry.path().join("stat")).ok());
+        let own = stats.filter_map(|stat| of_family(process::id().into(), &stat)).sum();
+        Ticks { own, ..Ticks::read(&fs::read_to_string("/proc/stat").unwrap_or_default()) }
+    }
+
+    /// The parts of the processors' time that the host took, and that other programs used.
+    pub fn lost_since(self, before: Ticks) -> (f64, f64) {
+        let since = |count: fn(Ticks) -> u64| count(self).saturating_sub(count(before));
+        let part = |ticks: u64| ticks as f64 / since(|ticks| ticks.all).max(1) as f64;
+        let foreign = since(|ticks| ticks.used).saturating_sub(since(|ticks| ticks.own));
+        (part(since(|ticks| ticks.stolen)), part(foreign))
+    }
+
+    /// The first line has user, nice, system, idle, iowait, irq, softirq and steal; guests are in user and nice.
+    fn read(stat: &str) -> Ticks {
+        let first = stat.lines().next().unwrap_or_default();
+        let ticks: Vec<u64> = first.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
+        let [user, _, system, .., stolen] = ticks[..] else { return Ticks::default() };
+        Ticks { all: ticks.iter().sum(), stolen, used: user + system, own: 0 }
+    }
+}
+
+/// The ticks of a process and of its children that have ended, if it is `parent` or a child of that.
+fn of_family(parent: u64, stat: &str) -> Option<u64> {
+    let (id, _) = stat.split_once(' ')?;
+    // After the name, which is in parentheses and may contain anything, the 2nd field is the parent, and the 12th to 15th are times.
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let is_family = [id, fields.get(1)?].iter().any(|id| id.parse() == Ok(parent));
+    is_family.then_some(fields.get(11..15)?.iter().flat_map(|ticks| ticks.parse::<u64>()).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_and_other_programs_take_their_parts() {
+        let before = Ticks::read("cpu  100 0 50 850 0 0 0 0 0 0\ncpu0 1 2 3 4 5 6 7 8 0 0\n");
+        let after = Ticks::read("cpu  150 20 60 880 0 0 0 90 7 7\ncpu0 1 2 3 4 5 6 7 8 0 0\n");
+        assert_eq!(Ticks { own: 10, ..after }.lost_since(before), (0.45, 0.25));
+        assert_eq!(Ticks::read("").lost_since(Ticks::default()), (0.0, 0.0));
+    }
+
+    #[test]
+    fn a_process_and_its_children_are_a_family() {
+        let stat = "71 (odd) name) S 70 71 71 0 -1 4194304 105 0 0 0 8 4 2 1 20 0 1 0 9";
+        assert_eq!([70, 71, 72].map(|parent| of_family(parent, stat)), [Some(15), Some(15), None]);
+    }
+}
