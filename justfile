@@ -99,6 +99,13 @@ bench-clients:
     cargo build --profile production --workspace --bin tollgate --example client-cost
     tools/bench/clients/run
 
+# How much of a vendor's rate workers get, for each kind of limit; then buckets again, on disks that take 20 ms longer for a sync
+bench-shares:
+    cargo build --release --workspace --bins
+    cc -shared -fPIC -o target/slow_sync.so tests/e2e/benches/slow_sync.c -ldl
+    cargo bench --workspace --bench shares
+    LD_PRELOAD="$PWD/target/slow_sync.so" cargo bench --workspace --bench shares -- bucket
+
 # How fast permits are handed out that were taken in advance
 bench-prefetch:
     cargo bench --profile production --package tollgate-e2e --bench prefetch

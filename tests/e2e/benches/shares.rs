@@ -1,0 +1,149 @@
+//! The share of a vendor's rate that workers get who always wait, as the mock vendor sees it. Resources have the default settings.
+//! An argument selects the rows with that in their name.
+
+use std::{env, ops::RangeInclusive, time::Duration};
+
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use tollgate_client::{
+    Client, Limiter,
+    v1::{self, Anchor, Limit, Resource, limit::Kind},
+};
+use tollgate_e2e::{
+    processes::Processes,
+    samples::{plenty, seconds},
+};
+use tollgate_mock_vendor::{Apollo, HubSpot, MockVendor, Profile, Salesforce, Shopify};
+
+const WORKERS: usize = 200;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A limit, and a vendor that enforces it.
+struct Row {
+    name: String,
+    limit: Kind,
+    period: Duration,
+    vendor: Profile,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() {
+    let only = env::args().skip(1).find(|argument| !argument.starts_with('-')).unwrap_or_default();
+    let processes = Processes::start().await;
+    let client = processes.client();
+    println!("A grant takes {:.1?}.\n", time_of_a_grant(&client).await);
+    println!("| limit | vendor answers in | calls | refused | share |\n|---|---|---:|---:|---:|");
+    for (number, row) in rows().into_iter().filter(|row| row.name.contains(&only)).enumerate() {
+        measure(&client, format!("shares/{number}"), row).await;
+    }
+}
+
+fn rows() -> Vec<Row> {
+    let token_bucket = |capacity, refill_amount| {
+        Kind::TokenBucket(v1::TokenBucket { capacity, refill_amount, refill_period: seconds(1) })
+    };
+    let leaky_bucket = Kind::LeakyBucket(v1::LeakyBucket { amount: 700, period: seconds(1) });
+    vec![
+        sliding_window(5, 1, 20..=60),
+        sliding_window(7, 1, 20..=60),
+        sliding_window(5, 1, 100..=100),
+        sliding_window(190, 10, 100..=100),
+        first_request_window(10, 1, 20..=60),
+        first_request_window(190, 10, 100..=100),
+        slots(25, 300),
+        bucket("token bucket, 80 a second, capacity 40", token_bucket(40, 80), 40, 80),
+        // No network delivers calls without any jitter: these vendors have room for the calls of 100 ms.
+        bucket("leaky bucket, 700 a second", leaky_bucket, 70, 700),
+        bucket("token bucket, 100 a second, capacity 1", token_bucket(1, 100), 10, 100),
+    ]
+}
+
+fn sliding_window(amount: u64, period_s: u8, takes_ms: RangeInclusive<u64>) -> Row {
+    let period = SECOND * period_s.into();
+    let window = v1::SlidingWindow { amount, period: seconds(period_s.into()), ..Default::default() };
+    Row {
+        name: format!("sliding window, {amount} in {period_s} s"),
+        limit: Kind::SlidingWindow(window),
+        period,
+        vendor: answering(HubSpot { burst: amount, burst_period: period, ..HubSpot::PROFESSIONAL }, takes_ms),
+    }
+}
+
+fn first_request_window(amount: u64, period_s: u8, takes_ms: RangeInclusive<u64>) -> Row {
+    let (period, anchor) = (SECOND * period_s.into(), Anchor::FirstRequest.into());
+    let window = v1::FixedWindow { amount, period: seconds(period_s.into()), anchor, ..Default::default() };
+    Row {
+        name: format!("window opened by its first request, {amount} in {period_s} s"),
+        limit: Kind::FixedWindow(window),
+        period,
+        vendor: answering(Apollo { amounts: [Some(amount), None, None], periods: [period; 3] }, takes_ms),
+    }
+}
+
+fn slots(slots: u32, takes_ms: u64) -> Row {
+    Row {
+        name: format!("{slots} slots"),
+        limit: Kind::Concurrency(v1::Concurrency { slots, ..Default::default() }),
+        period: SECOND,
+        vendor: answering(
+            Salesforce { long_calls: slots as usize, ..Salesforce::STRICT },
+            takes_ms..=takes_ms,
+        ),
+    }
+}
+
+fn bucket(name: &str, limit: Kind, size: u64, leak: u64) -> Row {
+    let vendor = answering(Shopify { size, leak, ..Shopify::STANDARD }, 20..=60);
+    Row { name: name.to_owned(), limit, period: SECOND, vendor }
+}
+
+fn answering(vendor: impl Into<Profile>, takes_ms: RangeInclusive<u64>) -> Profile {
+    vendor
+        .into()
+        .with_latency(Duration::from_millis(*takes_ms.start())..=Duration::from_millis(*takes_ms.end()))
+}
+
+/// Prints the row. The first period, in which the workers use what was saved up, does not count for the share.
+async fn measure(client: &Client, name: String, row: Row) {
+    let limits = vec![Limit { name: "limit".to_owned(), kind: Some(row.limit), ..Limit::default() }];
+    let resource = Resource { name: name.clone(), limits, ..Resource::default() };
+    client.resources().create(resource).await.expect("the resource is new");
+    let latency = row.vendor.latency.clone();
+    let vendor = MockVendor::start(row.vendor).await.expect("a free port");
+
+    let (limiter, http) = (Limiter::new(client.clone()), reqwest::Client::new());
+    let mut workers = JoinSet::new();
+    for _ in 0..WORKERS {
+        let (limiter, http, name, url) = (limiter.clone(), http.clone(), name.clone(), vendor.url());
+        workers.spawn(async move {
+            loop {
+                let response = limiter.call(&name, |_| http.get(&url).send()).await.expect("it is served");
+                response.bytes().await.expect("the vendor sends a whole body");
+            }
+        });
+    }
+    sleep(row.period).await;
+    let from = vendor.now();
+    sleep((row.period * 4).max(SECOND * 20)).await;
+    let share = vendor.share_used(&(from..vendor.now())).expect("a whole window") * 100.0;
+    assert!(workers.try_join_next().is_none(), "a worker has failed");
+
+    let ledger = vendor.ledger();
+    let (calls, refused) = (ledger.calls.len(), ledger.refused().count());
+    println!("| {} | {latency:?} | {calls} | {refused} | {share:.1} % |", row.name);
+}
+
+/// The median of some, one at a time.
+async fn time_of_a_grant(client: &Client) -> Duration {
+    client.resources().create(plenty("shares/plenty")).await.expect("the resource is new");
+    let mut times = Vec::new();
+    for _ in 0..31 {
+        let began = Instant::now();
+        let _permit = client.acquire("shares/plenty").await.expect("there is plenty");
+        times.push(began.elapsed());
+    }
+    times.sort_unstable();
+    times[times.len() / 2]
+}
