@@ -71,9 +71,12 @@ impl<'a> ParsedResponse<'a> {
         let headers = named.by_ref().take(HEADERS_MAX);
         let headers: Vec<_> = headers.map(|(name, value)| (name.as_str(), value.as_bytes())).collect();
         let left_out = named.map(|(name, _)| name.as_str()).take(IGNORED_MAX).collect();
-        let given = Some(feedback.error_code.as_str()).filter(|code| code.len() <= ERROR_CODE_BYTES_MAX);
-        let in_body = preset.map(|preset| preset.codes_in(&feedback.body)).unwrap_or_default();
-        let codes: Vec<&str> = given.into_iter().chain(in_body.iter().map(String::as_str)).collect();
+        let codes = match (feedback.error_code.len(), preset) {
+            (1..=ERROR_CODE_BYTES_MAX, _) => vec![feedback.error_code.clone()],
+            (_, Some(preset)) => preset.codes_in(&feedback.body),
+            (_, None) => Vec::new(),
+        };
+        let codes: Vec<&str> = codes.iter().map(String::as_str).collect();
         let status = u16::try_from(feedback.status).unwrap_or(u16::MAX);
         let received_at = Timestamp::from_nanosecond(i128::from(context.received_at.0));
         let received_at =

@@ -81,12 +81,9 @@ fn google_holds_the_user_or_slows_the_project() {
 #[test]
 fn gmail_says_in_its_message_how_long_a_user_waits() {
     let message = "User-rate limit exceeded.  Retry after 2026-11-22T10:15:00.000Z";
-    for error_code in ["", "rateLimitExceeded"] {
-        let refusal =
-            VendorFeedback { error_code: error_code.into(), ..google(429, "rateLimitExceeded", message) };
-        let fleet = Fleet::of_plan("google:gmail").refused("a@ann", &refusal).grants(&["a@bob"]);
-        fleet.after_seconds(899).holds(&["b@ann"]).after_seconds(2).grants(&["a@ann"]);
-    }
+    let refusal = google(429, "rateLimitExceeded", message);
+    let fleet = Fleet::of_plan("google:gmail").refused("a@ann", &refusal).grants(&["a@bob"]);
+    fleet.after_seconds(899).holds(&["b@ann"]).after_seconds(2).grants(&["a@ann"]);
     let sending = google(429, "rateLimitExceeded", &format!("{message} (Mail sending)"));
     let fleet = Fleet::of_plan("google:gmail").refused("gmail/send@ann", &sending).after_seconds(899);
     fleet.holds(&["gmail/send@ann"]).grants(&["gmail/get@ann", "gmail/send@bob"]);

@@ -184,8 +184,8 @@ async fn the_code_is_found_in_the_body_where_the_vendor_puts_it() {
     let refused = r#"[{"errorCode": "REQUEST_LIMIT_EXCEEDED", "message": "TotalRequests Limit exceeded."}]"#;
     for (error_code, body, limited) in [
         ("", refused, true),
-        // The client's code does not hide the body.
-        ("INSUFFICIENT_ACCESS", refused, true),
+        // What the client says itself goes before.
+        ("INSUFFICIENT_ACCESS", refused, false),
         ("", r#"[{"errorCode": "INSUFFICIENT_ACCESS"}]"#, false),
         ("", r#"{"errorCode": "REQUEST_LIMIT_EXCEEDED"}"#, false),
         ("", "REQUEST_LIMIT_EXCEEDED", false),
