@@ -175,6 +175,8 @@ fn an_answer_is_explained() {
     read(no_money, &["openai", "--code", "rate_limit_exceeded"]).expect(0, "limited       yes");
     let day = read("HTTP/2 429\n\n{\"policyName\": \"DAILY\"}\n", &["hubspot", "--output", "json"]).json();
     assert_eq!((&day["code"], &day["exhausted"][0]), (&"DAILY".into(), &"daily".into()));
+    read("HTTP/2 429\n\n", &["slack"]).expect(0, "concerns      calls with the same operation");
+    assert_eq!(day["concerns"].as_array(), Some(&Vec::new()));
 
     let forbidden = "HTTP/1.1 403 Forbidden\n\n";
     read(forbidden, &["salesforce", "--code", "REQUEST_LIMIT_EXCEEDED"]).expect(0, "limited       yes");

@@ -9,6 +9,7 @@ use std::{
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tollgate_definitions::text::to_utf8;
+use tollgate_limiter::CallLabel;
 use tollgate_vendors::{Ignored, Report, Standing, VendorResponse};
 
 use super::{
@@ -127,6 +128,10 @@ fn text(report: &Report, code: &str) -> String {
         lines.push(format!("code          {code}"));
     }
     lines.extend(report.retry_after.map(|wait| format!("wait          {}", human(wait))));
+    lines.extend(concerns(report).map(|labels| match labels[..] {
+        [] => "concerns      all calls with the key".to_owned(),
+        _ => format!("concerns      calls with the same {}", labels.join(" and ")),
+    }));
     for limit in report.exhausted.iter().filter(|limit| !report.standings.contains_key(limit.as_str())) {
         lines.push(format!("limit         {limit}: nothing left"));
     }
@@ -143,6 +148,16 @@ fn text(report: &Report, code: &str) -> String {
     lines.join("\n")
 }
 
+/// The labels that the refused calls have in common, as presets name them.
+fn concerns(report: &Report) -> Option<Vec<&'static str>> {
+    let name = |label: &CallLabel| match label {
+        CallLabel::Operation => "operation",
+        CallLabel::Consumer => "consumer",
+        CallLabel::Subject => "subject",
+    };
+    Some(report.concerns.as_ref()?.iter().map(name).collect())
+}
+
 fn left(standing: &Standing) -> String {
     let parts = [
         standing.remaining.map(|left| format!("{} left", thousands(left))),
@@ -157,6 +172,7 @@ fn json(report: &Report, code: &str) -> Value {
         "limited": report.limited,
         "code": code,
         "exhausted": report.exhausted.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "concerns": concerns(report),
         "retry_after_seconds": report.retry_after.map(seconds),
         "limits": report.standings.iter().map(|(limit, standing)| json!({
             "name": limit.as_str(),
