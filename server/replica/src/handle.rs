@@ -10,7 +10,10 @@ use std::{
 };
 
 use raft::eraftpb::Message;
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
 use tollgate_limiter::{Command, PermitId, Rules, Span, Tokens, WallTime};
 
 use super::{
@@ -227,9 +230,23 @@ impl Respondent for CallSender {
 
     fn give_back(&self, permit: PermitId) {
         let call = Call::from(Command::GiveBack(permit));
-        // Nobody waits for the reply, nor cancels the call. If the queue is full, the permit ends with its lease.
-        let _ =
-            self.calls.try_send(PendingCall { number: CallNumber::MAX, call, caller: ReplySender::nobody() });
+        // Nobody waits for the reply, nor cancels the call.
+        send_eventually(
+            &self.calls,
+            PendingCall { number: CallNumber::MAX, call, caller: ReplySender::nobody() },
+        );
+    }
+}
+
+/// Queues something that frees capacity, and so must not be dropped: now, or as soon as the queue has room, ahead of new calls. Each open
+/// call causes at most one such item, which bounds them.
+pub fn send_eventually<T: Send + 'static>(queue: &mpsc::Sender<T>, item: T) {
+    // Without a runtime or a receiver, the node or the connection is ending.
+    if let Err(mpsc::error::TrySendError::Full(item)) = queue.try_send(item)
+        && let Ok(runtime) = Handle::try_current()
+    {
+        let queue = queue.clone();
+        runtime.spawn(async move { queue.send(item).await.is_ok() });
     }
 }
 
@@ -254,6 +271,19 @@ mod tests {
         }
         assert!(matches!(last, Some(PeerEvent::SnapshotSent { to: 2, delivered: false })), "{last:?}");
         report.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_permit_is_given_back_though_the_queue_is_full() {
+        let (handle, mut inbox) = replica_handle();
+        let replies = handle.ask(vec![Call::Query(Query::Cluster); CALLS_QUEUED_MAX]);
+        handle.sender.give_back(PermitId(7));
+        drop((handle, replies));
+        let mut last = None;
+        while let Some(pending) = inbox.calls.recv().await {
+            last = Some(pending.call);
+        }
+        assert_eq!(last, Some(Command::GiveBack(PermitId(7)).into()));
     }
 
     #[tokio::test]

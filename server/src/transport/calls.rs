@@ -22,7 +22,7 @@ use tollgate_proto::peer::v1::{
 };
 use tollgate_replica::{
     call::{Call, CallNumber, Refusal},
-    handle::OVERLOADED_RETRY_AFTER,
+    handle::{OVERLOADED_RETRY_AFTER, send_eventually},
     replies::{Replies, ReplyResult, ReplySender, Respondent, replies},
 };
 use tonic::{Status, Streaming};
@@ -30,7 +30,7 @@ use tracing::warn;
 
 use super::converse::GROUP;
 
-/// Calls and cancellations that are queued for the stream to one peer; beyond it calls are refused as overload.
+/// Calls and cancellations that are queued for the stream to one peer; beyond it calls are refused as overload, and cancellations wait.
 pub const FORWARDED_QUEUED_MAX: usize = 16_384;
 
 /// Calls open at one peer; beyond it they are refused as overload.
@@ -201,16 +201,14 @@ impl OpenCalls {
 impl Respondent for OpenCalls {
     fn cancel(&self, id: CallNumber) {
         if self.remove(id).is_some() {
-            // If the queue is full, the reply will arrive without a caller, and a grant is given back then.
-            let _ = self.queue.try_send(Forwarded::Cancel(id));
+            send_eventually(&self.queue, Forwarded::Cancel(id));
         }
     }
 
     fn give_back(&self, permit: PermitId) {
         let call = Call::from(Command::GiveBack(permit));
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        // If the queue is full or the stream has ended, the permit ends with its lease.
-        let _ = self.queue.try_send(Forwarded::Call { id, call: encode(&call) });
+        send_eventually(&self.queue, Forwarded::Call { id, call: encode(&call) });
     }
 }
 
@@ -235,4 +233,25 @@ fn decode(outcome: &ForwardedOutcome) -> ReplyResult {
         warn!(%error, "a reply of the leader cannot be understood");
         Err(Refusal::OutcomeUnknown)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tollgate_replica::call::Query;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn nothing_that_frees_capacity_is_dropped_when_the_queue_is_full() {
+        let (queue, mut queued) = mpsc::channel(2);
+        let calls = Arc::new(OpenCalls::new(queue));
+        let replies = calls.clone().forward(vec![Call::Query(Query::Cluster); 2]);
+        calls.give_back(PermitId(7));
+        drop((replies, calls));
+        let mut batch = ForwardBatch::default();
+        while let Some(forwarded) = queued.recv().await {
+            add(&mut batch, forwarded);
+        }
+        assert_eq!((batch.calls.len(), batch.cancelled), (3, vec![1, 2]));
+    }
 }
