@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from tollgate_client import clock
-from tollgate_client.engine.cluster import Answered, Cluster, Message
+from tollgate_client.engine.cluster import Cluster, Message
 from tollgate_client.engine.grant import Grant
 from tollgate_client.engine.permit_stream import LeftToStream
 from tollgate_client.engine.tries import Tries
@@ -82,7 +82,7 @@ async def decide(cluster: Cluster, request: PermitRequest, asked_at: float, perm
         raise
     finally:
         cluster.background.waiting.discard(task)
-    decided = _decided(cluster, request, answered)
+    decided = _decided(cluster, request, answered.message, tries)
     return decided if isinstance(decided, SharedResult) else permits(decided)
 
 
@@ -103,8 +103,7 @@ def _numbered(message: Message, tries: Tries) -> Message:
     return numbered
 
 
-def _decided(cluster: Cluster, request: PermitRequest, answered: Answered) -> Grant | SharedResult:
-    message = answered.message
+def _decided(cluster: Cluster, request: PermitRequest, message: Message, tries: Tries) -> Grant | SharedResult:
     if denied := message.get("denied"):
         raise Denied.of(denied)
     if (shared := message.get("result")) is not None:
@@ -115,10 +114,10 @@ def _decided(cluster: Cluster, request: PermitRequest, answered: Answered) -> Gr
         raise TollgateError(
             "there is no decision in the answer: TOLLGATE_NODES names something else than nodes, or its version does not match"
         )
-    # A moment that certainly was not after the grant: the request was asked before it, and its wait was over before it,
-    # too, by the server's clock.
-    waited = clock.safe(clock.from_wire(granted.get("waited")) or 0)
-    return Grant(cluster, request, granted, min(answered.asked_at + waited, clock.now()))
+    # A moment that certainly was not after the grant. Only the wait at the server was measured by another clock: with a margin
+    # for all of it, every permit of a caller that has waited for some minutes would be too late.
+    waited = (clock.from_wire(granted.get("waited")) or 0) - (tries.sent_at - tries.asked_at)
+    return Grant(cluster, request, granted, min(tries.sent_at + clock.safe(max(waited, 0)), clock.now()))
 
 
 async def _give_back(cluster: Cluster, request: PermitRequest, message: Message, tries: int) -> None:

@@ -37,6 +37,8 @@ class Tries:
     """It is made again also when an earlier try may have taken effect."""
     nodes: int
     """How many nodes could answer."""
+    sent_at: float = 0.0
+    """When the first one began."""
     number: int = 0
     """1, 2, 3…"""
     is_certain: bool = True
@@ -50,8 +52,9 @@ class Tries:
     def begin(self, now: float) -> None:
         """Another one begins."""
         self.number += 1
-        if self.number == 1 and not self.max_wait:
-            self.asked_at = now
+        if self.number == 1:
+            self.sent_at = now
+            self.asked_at = self.asked_at if self.max_wait else now
 
     def held(self, now: float) -> float:
         """How long the server may still hold it back."""

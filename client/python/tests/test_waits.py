@@ -1,0 +1,22 @@
+"""Requests that wait: for long, through the loss of a node, and until their caller wants no more."""
+
+
+import pytest
+from fake import Fake
+
+import tollgate_client as tollgate
+from tollgate_client import clock
+from tollgate_client.engine import thread
+from tollgate_client.engine.acquire import decide
+from tollgate_client.request import PermitRequest
+
+PAUSED = {"denied": {"reason": "DENIAL_REASON_PAUSED", "retryAfter": "60s"}}
+
+
+@pytest.mark.parametrize("waited", ["3000s", "60s"], ids=["all", "cut at max_wait"])
+def test_a_permit_is_usable_however_long_its_request_had_waited_before(waited):
+    granted = {"granted": {"permitId": "p", "useWithin": "2.5s", "waited": waited}}
+    with Fake(lambda *_: granted) as node, tollgate.Client(node.address) as client:
+        request, before = PermitRequest("a", max_wait=60), clock.now()
+        grant = thread.wait(decide(client._cluster, request, before - 3000, lambda grant: grant))
+    assert grant.use_until >= before + clock.safe(2.5)
