@@ -1,12 +1,13 @@
 """Requests that wait: for long, through the loss of a node, and until their caller wants no more."""
 
+import time
 
 import pytest
-from fake import Fake
+from fake import Error, Fake
 
 import tollgate_client as tollgate
 from tollgate_client import clock
-from tollgate_client.engine import thread
+from tollgate_client.engine import single_requests, thread
 from tollgate_client.engine.acquire import decide
 from tollgate_client.request import PermitRequest
 
@@ -20,3 +21,20 @@ def test_a_permit_is_usable_however_long_its_request_had_waited_before(waited):
         request, before = PermitRequest("a", max_wait=60), clock.now()
         grant = thread.wait(decide(client._cluster, request, before - 3000, lambda grant: grant))
     assert grant.use_until >= before + clock.safe(2.5)
+
+
+@pytest.mark.parametrize("fault", [Fake.LOSE, Error("NO_LEADER")], ids=["killed", "no leader"])
+def test_the_first_request_of_a_client_outlasts_a_leader(node, fault, monkeypatch):
+    monkeypatch.setattr(single_requests, "PROBE_EVERY", 0.1)
+
+    def answer(method, _):
+        if method == "AcquirePermit" and len(node.of(method)) == 1:
+            # Longer than a client looks for nodes that have never answered.
+            node.wait_for(lambda: node.of("GetCluster"))
+            time.sleep(1)
+            return fault
+        return None
+
+    node._answer = answer
+    with tollgate.Client(node.address, deadline=2) as client:
+        client.permit("a", max_wait=60).release()

@@ -130,7 +130,7 @@ class Cluster:
             if not answer.is_silence:
                 self._silence.end()
             ends_at = tries.ends_at
-            if not self._silence.was_broken:
+            if not (self._silence.was_broken or self._requests.has_reached_a_node):
                 # They may not be where this client was told.
                 ends_at = tries.asked_at + self.config.deadline / 2
                 if answer.is_silence and not answer.is_misconfiguration:
@@ -184,6 +184,8 @@ class Cluster:
         self._streams.turn_from(node)
 
     def _use_streams(self, has_stream: bool) -> None:
+        if has_stream:
+            self._silence.was_broken = True
         # What is open on a stream that has gone takes no places from single requests.
         before, self._admission = self._admission, Admission(STREAM_PLACES if has_stream else SINGLE_PLACES)
         before.turn_away()

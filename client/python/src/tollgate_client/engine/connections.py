@@ -37,6 +37,11 @@ class Connections:
         self._needs_proxy: dict[str, asyncio.Task[bool]] = {}
         self._reached: set[str] = set()
 
+    @property
+    def has_reached_a_node(self) -> bool:
+        """Whether one has answered anything, at any time."""
+        return bool(self._reached)
+
     async def post(
         self, node: str, path: str, body: Mapping[str, Any], headers: Mapping[str, str], timeout: httpx.Timeout
     ) -> httpx.Response:

@@ -38,6 +38,11 @@ class SingleRequests:
         self._heard_at: dict[str, float] = {}
         self._probes: dict[str, asyncio.Task[bool]] = {}
 
+    @property
+    def has_reached_a_node(self) -> bool:
+        """Whether one has answered anything, if only that it has no leader, or that it is alive."""
+        return self._connections.has_reached_a_node
+
     async def post(self, node: str, method: str, body: Message, tries: Tries) -> tuple[Message | Fault, str | None]:
         """One try. The answer, and who the leader is, if the node says it."""
         async with contextlib.nullcontext() if method == "PermitService/AcquirePermit" else self._others:
