@@ -12,10 +12,10 @@ from tollgate_client.engine.starts import FIRST, Starts
 def test_turns_go_by_urgency_and_order_and_none_is_lost():
     async def run():
         starts, went = Starts(), []
-        first = [await starts.turn(1) for _ in range(int(FIRST))]
+        first = [await starts.turn((1, 0), 60) for _ in range(int(FIRST))]
 
         async def wait(name, urgency):
-            start = await starts.turn(urgency)
+            start = await starts.turn((urgency, 0), 60)
             went.append(name)
             start.end(True)
 
@@ -36,8 +36,8 @@ def test_callers_that_have_gone_keep_no_turn():
     async def run():
         starts = Starts()
         for _ in range(int(FIRST)):
-            (await starts.turn(1)).granted()
-        await asyncio.wait_for(starts.turn(1), 30)
+            (await starts.turn((1, 0), 60)).granted()
+        await asyncio.wait_for(starts.turn((1, 0), 60), 30)
 
     asyncio.run(run())
 

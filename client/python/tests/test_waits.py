@@ -1,5 +1,6 @@
 """Requests that wait: for long, through the loss of a node, and until their caller wants no more."""
 
+import asyncio
 import time
 
 import pytest
@@ -9,6 +10,7 @@ import tollgate_client as tollgate
 from tollgate_client import clock
 from tollgate_client.engine import single_requests, thread
 from tollgate_client.engine.acquire import decide
+from tollgate_client.engine.starts import FIRST
 from tollgate_client.request import PermitRequest
 
 PAUSED = {"denied": {"reason": "DENIAL_REASON_PAUSED", "retryAfter": "60s"}}
@@ -38,3 +40,20 @@ def test_the_first_request_of_a_client_outlasts_a_leader(node, fault, monkeypatc
     node._answer = answer
     with tollgate.Client(node.address, deadline=2) as client:
         client.permit("a", max_wait=60).release()
+
+
+@pytest.mark.parametrize("way", ["stream"], indirect=True)
+@pytest.mark.parametrize("options", [{}, {"max_wait": 3600, "subject": "other"}], ids=str)
+def test_requests_that_wait_hold_up_no_others_after_a_late_permit(node, client, options):
+    node._answer = lambda _, message: Fake.HANG if message.get("subject") == "full" and "maxWait" in message else None
+
+    async def run():
+        thread.post(lambda: client._cluster.note_late("a"))
+        other = tollgate.AsyncClient(node.address)
+        other._cluster = client._cluster
+        full = [asyncio.ensure_future(other.permit("a", subject="full", max_wait=3600)) for _ in range(int(FIRST))]
+        await asyncio.sleep(0)
+        await asyncio.wait_for(other.permit("a", **options), 20)
+        assert not any(task.done() for task in full)
+
+    asyncio.run(run())

@@ -18,7 +18,7 @@ from tollgate_client.engine.cluster import Cluster
 from tollgate_client.engine.starts import Start
 from tollgate_client.errors import CameTooLate, TollgateError
 from tollgate_client.permit import BasePermit
-from tollgate_client.request import PermitRequest
+from tollgate_client.request import MAX_WAIT_MAX, PermitRequest
 from tollgate_client.steps import Engine, Steps
 from tollgate_client.stop import Stop
 
@@ -77,7 +77,7 @@ async def _decide_in_turn(
     starts = cluster.starts.get(request.resource)
     if starts is None:
         return await decide(cluster, request, asked_at, permits), None
-    start = await starts.turn(urgency(request))
+    start = await starts.turn((urgency(request), asked_at), asked_at + min(request.patience, MAX_WAIT_MAX) - clock.now())
     try:
         decided = await decide(cluster, request, asked_at, permits)
     except BaseException:

@@ -13,6 +13,7 @@ import itertools
 from collections.abc import Callable
 
 from tollgate_client import clock
+from tollgate_client.engine.admission import Order
 
 # Permits on their way after the first one came too late, and at least.
 FIRST, LEAST = 16.0, 4.0
@@ -26,6 +27,10 @@ ONE_BURST = 0.25
 # A caller that was cancelled does not say what became of its permit.
 SAID_WITHIN = 1.0
 
+# A request without an answer after so long waits at the cluster. It makes room, as there may be permits for those behind it: they
+# can be more urgent, or of another subject. Each request waits here at least so long, whatever its `max_wait`.
+ANSWERED_WITHIN = 1.0
+
 
 class Starts:
     """Those of one resource. For the engine's loop only."""
@@ -33,54 +38,66 @@ class Starts:
     def __init__(self) -> None:
         self._most = FIRST
         self._open = 0
-        self._line: list[tuple[int, int, asyncio.Future[None]]] = []
+        self._line: list[tuple[Order, int, asyncio.Future[None]]] = []
         self._numbers = itertools.count()
         self._cut_at = clock.now()
 
-    async def turn(self, urgency: int) -> Start:
-        """Waits until another permit may be asked for: the most urgent first, then in their order."""
-        if self._line or self._open >= self._most:
-            turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            heapq.heappush(self._line, (urgency, next(self._numbers), turn))
-            try:
-                await turn
-            except asyncio.CancelledError:
-                if not turn.cancelled():
-                    self._end(None)
-                raise
-        else:
-            self._open += 1
-        return Start(self._end)
+    async def turn(self, order: Order, patience: float) -> Start:
+        """Waits until another permit may be asked for, or the patience is over: the most urgent first, then the oldest."""
+        loop = asyncio.get_running_loop()
+        turn: asyncio.Future[None] = loop.create_future()
+        heapq.heappush(self._line, (order, next(self._numbers), turn))
+        self._let_in()
+        timer = loop.call_later(max(patience, ANSWERED_WITHIN), self._admit, turn)
+        try:
+            await turn
+        except asyncio.CancelledError:
+            if not turn.cancelled():
+                self._leave()
+            raise
+        finally:
+            timer.cancel()
+        return Start(self._leave, self._learn)
 
-    def _end(self, is_in_time: bool | None) -> None:
-        self._open -= 1
+    def _learn(self, is_in_time: bool) -> None:
         now = clock.now()
         if is_in_time:
             self._most += GROWTH
-        elif is_in_time is False and now - self._cut_at > ONE_BURST:
+        elif now - self._cut_at > ONE_BURST:
             self._most, self._cut_at = max(LEAST, self._most * CUT), now
+
+    def _leave(self) -> None:
+        self._open -= 1
+        self._let_in()
+
+    def _let_in(self) -> None:
         while self._line and self._open < self._most:
-            turn = heapq.heappop(self._line)[2]
-            if not turn.done():
-                self._open += 1
-                turn.set_result(None)
+            self._admit(heapq.heappop(self._line)[2])
+
+    def _admit(self, turn: asyncio.Future[None]) -> None:
+        if not turn.done():
+            self._open += 1
+            turn.set_result(None)
 
 
 class Start:
     """One permit on its way to its caller."""
 
-    def __init__(self, end: Callable[[bool | None], None]) -> None:
-        self._end: Callable[[bool | None], None] | None = end
-        self._timer: asyncio.TimerHandle | None = None
+    def __init__(self, leave: Callable[[], None], learn: Callable[[bool], None]) -> None:
+        self._leave: Callable[[], None] | None = leave
+        self._learn = learn
+        self._timer = asyncio.get_running_loop().call_later(ANSWERED_WITHIN, self.end)
 
     def granted(self) -> None:
         """Its caller is told, and says whether it came in time."""
+        self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(SAID_WITHIN, self.end)
 
     def end(self, is_in_time: bool | None = None) -> None:
         """It is used, or goes back."""
-        end, self._end = self._end, None
-        if self._timer is not None:
-            self._timer.cancel()
-        if end is not None:
-            end(is_in_time)
+        self._timer.cancel()
+        if is_in_time is not None:
+            self._learn(is_in_time)
+        leave, self._leave = self._leave, None
+        if leave is not None:
+            leave()
