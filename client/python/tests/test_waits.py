@@ -1,6 +1,7 @@
 """Requests that wait: for long, through the loss of a node, and until their caller wants no more."""
 
 import asyncio
+import threading
 import time
 
 import pytest
@@ -57,3 +58,24 @@ def test_requests_that_wait_hold_up_no_others_after_a_late_permit(node, client, 
         assert not any(task.done() for task in full)
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("way", ["stream"], indirect=True)
+@pytest.mark.parametrize("told", [PAUSED, Fake.HANG], ids=["between two requests", "for their turn"])
+def test_close_ends_all_that_wait(node, client, told):
+    node._answer = lambda _, message: told if "maxWait" in message else PAUSED
+    thread.post(lambda: client._cluster.note_late("a"))
+    stopped = []
+
+    def wait():
+        with pytest.raises(tollgate.Stopped):
+            client.permit("a", max_wait=float("inf"))
+        stopped.append(True)
+
+    threads = [threading.Thread(target=wait, daemon=True) for _ in range(int(FIRST) + 4)]
+    for waiting in threads:
+        waiting.start()
+    node.wait_for(lambda: len(node.of("AcquirePermit")) >= FIRST)
+    node.wait_for(lambda: len(client._cluster.background.waiting) == len(threads))
+    client.close()
+    node.wait_for(lambda: len(stopped) == len(threads))

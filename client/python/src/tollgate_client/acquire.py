@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import itertools
 import logging
@@ -61,7 +60,7 @@ def acquire(
         permit._refuse()
         if late >= LATE_MIN and clock.now() >= ends_at:
             break
-        yield Engine(asyncio.sleep(random.uniform(0, min(LATE_PAUSE * 2 ** min(late, 10), LATE_PAUSE_MAX))), stop)
+        yield Engine(cluster.background.pause(random.uniform(0, min(LATE_PAUSE * 2 ** min(late, 10), LATE_PAUSE_MAX))), stop)
         if id:
             # Whoever repeats this request comes to the same one.
             request = dataclasses.replace(request, request_id=f"{id[:120]}+{late}")
@@ -74,12 +73,13 @@ def acquire(
 async def _decide_in_turn(
     cluster: Cluster, request: PermitRequest, asked_at: float, permits: type[BasePermit]
 ) -> tuple[BasePermit | SharedResult, Start | None]:
-    starts = cluster.starts.get(request.resource)
+    starts, unless_closed = cluster.starts.get(request.resource), cluster.background.unless_closed
     if starts is None:
-        return await decide(cluster, request, asked_at, permits), None
-    start = await starts.turn((urgency(request), asked_at), asked_at + min(request.patience, MAX_WAIT_MAX) - clock.now())
+        return await unless_closed(decide(cluster, request, asked_at, permits)), None
+    left = asked_at + min(request.patience, MAX_WAIT_MAX) - clock.now()
+    start = await unless_closed(starts.turn((urgency(request), asked_at), left))
     try:
-        decided = await decide(cluster, request, asked_at, permits)
+        decided = await unless_closed(decide(cluster, request, asked_at, permits))
     except BaseException:
         start.end()
         raise
@@ -105,7 +105,7 @@ def acquire_patiently(
             log.info("there is no permit yet; it is asked for again in %.0f s: %s", rest, error)
         patience -= spent
         denials += 1
-        yield Engine(asyncio.sleep(rest), stop)
+        yield Engine(cluster.background.pause(rest), stop)
 
 
 def acquire_permit(cluster: Cluster, request: PermitRequest, permits: type[BasePermit]) -> Steps[BasePermit]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -109,7 +108,7 @@ def call(
         # With the slots that it may hold.
         yield Close(tried.value)
         # The vendor's time begins with its answer, whatever telling the cluster takes.
-        yield Engine(asyncio.sleep(ended_at + pause - clock.now()), rules.stop)
+        yield Engine(cluster.background.pause(ended_at + pause - clock.now()), rules.stop)
 
 
 def _try(permit: BasePermit, rules: Rules, work: Callable[..., Any], sharing: Sharing) -> Steps[_Tried]:

@@ -14,7 +14,7 @@ from tollgate_client.engine.cluster import Cluster, Message
 from tollgate_client.engine.grant import Grant
 from tollgate_client.engine.permit_stream import LeftToStream
 from tollgate_client.engine.tries import Tries
-from tollgate_client.errors import Denied, OutcomeUnknown, Stopped, TollgateError
+from tollgate_client.errors import Denied, OutcomeUnknown, TollgateError
 from tollgate_client.request import MAX_WAIT_MAX, PermitRequest, Priority
 
 P = TypeVar("P")
@@ -59,9 +59,6 @@ async def decide(cluster: Cluster, request: PermitRequest, asked_at: float, perm
         elif granted := answer.get("granted"):
             _end_unused(cluster, request, granted)
 
-    task = asyncio.current_task()
-    assert task is not None
-    cluster.background.waiting.add(task)
     try:
         answered = await cluster.acquire(
             lambda tries: _numbered(message, tries), tries, request.resource, urgency(request), unheard if own_id else None
@@ -74,14 +71,7 @@ async def decide(cluster: Cluster, request: PermitRequest, asked_at: float, perm
             unheard(None)
         if isinstance(error, OutcomeUnknown):
             error.args = (f"{error}; what may have been granted is given back" if own_id else f"{error}; ask again",)
-        elif task not in cluster.background.waiting:
-            if cluster.background.is_ending:
-                # Threads that wait are not woken when the program has ended.
-                await asyncio.get_running_loop().create_future()
-            raise Stopped("the client was closed") from None
         raise
-    finally:
-        cluster.background.waiting.discard(task)
     decided = _decided(cluster, request, answered.message, tries)
     return decided if isinstance(decided, SharedResult) else permits(decided)
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Iterator
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from tollgate_client import clock
+from tollgate_client.errors import Stopped
+
+T = TypeVar("T")
 
 # How long a request that cannot wait for its turn waits for what was given back before it.
 RETURNED_WITHIN = 1.0
@@ -28,9 +31,30 @@ class Background:
         self.is_ending = False
         """The program has ended."""
         self.waiting: set[asyncio.Task[Any]] = set()
-        """Requests for permits that have no answer yet."""
+        """Callers that wait for a permit, or to ask for one."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._returns: dict[str, set[asyncio.Task[Any]]] = {}
+
+    async def unless_closed(self, waiting: Coroutine[Any, Any, T]) -> T:
+        """Waits for something, unless the client is closed meanwhile: then it raises `Stopped`."""
+        task = asyncio.current_task()
+        assert task is not None
+        self.waiting.add(task)
+        try:
+            return await waiting
+        except asyncio.CancelledError:
+            if task in self.waiting:
+                raise
+            if self.is_ending:
+                # Threads that wait are not woken when the program has ended.
+                await asyncio.get_running_loop().create_future()
+            raise Stopped("the client was closed") from None
+        finally:
+            self.waiting.discard(task)
+
+    async def pause(self, seconds: float) -> None:
+        """Waits before a permit is asked for again, unless the client is closed meanwhile."""
+        await self.unless_closed(asyncio.sleep(seconds))
 
     def spawn(self, doing: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Does something that nobody need wait for; `idle` does."""
