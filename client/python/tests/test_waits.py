@@ -79,3 +79,22 @@ def test_close_ends_all_that_wait(node, client, told):
     node.wait_for(lambda: len(client._cluster.background.waiting) == len(threads))
     client.close()
     node.wait_for(lambda: len(stopped) == len(threads))
+
+
+@pytest.mark.parametrize("slots", [0, 1])
+def test_a_permit_goes_back_that_arrives_while_its_caller_is_cancelled(node, slots):
+    node.slots = slots
+
+    async def run():
+        async with tollgate.AsyncClient(node.address) as client:
+            asking = asyncio.ensure_future(client.permit("a"))
+            await asyncio.sleep(0)
+            # The event loop is busy until the permit is there.
+            node.wait_for(lambda: node.calls and not client._cluster.background.waiting)
+            asking.cancel()
+            with pytest.raises(asyncio.CancelledError) as kept:
+                await asking
+            await asyncio.to_thread(node.wait_for, lambda: node.released)
+            assert [released["outcome"] for released in node.released] == ["OUTCOME_NOT_SENT"], kept
+
+    asyncio.run(run())

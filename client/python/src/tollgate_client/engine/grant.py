@@ -120,10 +120,14 @@ class Grant:
             self._renewal.cancel()
 
     def settle_now(self) -> None:
-        """Nobody holds the permit any more. Without a lease it holds nothing that others wait for."""
-        ending, is_held = self.unheard, self.held_until is not None
+        """Nobody holds the permit any more. Without a lease, it is only ended for a refund, or for what the vendor answered."""
+        ending = self.unheard
         self.leave()
-        if ending is not None and is_held:
+        if ending is None:
+            return
+        # A request that its caller has named may be made again, and is to have its permit.
+        is_refund = ending.observation == observe.NOT_SENT and not self.request.request_id
+        if self.held_until is not None or is_refund or ending.observation.answer is not None:
             self.cluster.background.spawn(self.end(ending))
 
     def settle_unused(self) -> None:

@@ -40,7 +40,7 @@ class _Resolver(ThreadPoolExecutor):
 class _Job:
     """A coroutine that the engine runs for somebody in another thread. `tell` is called there when it has ended."""
 
-    __slots__ = ("_coroutine", "_error", "_result", "_task", "_tell", "is_done")
+    __slots__ = ("_coroutine", "_error", "_is_cancelled", "_result", "_task", "_tell", "is_done")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], tell: Callable[[], object]) -> None:
         self._coroutine = coroutine
@@ -48,7 +48,7 @@ class _Job:
         self._task: asyncio.Task[None] | None = None
         self._result: Any = None
         self._error: BaseException | None = None
-        self.is_done = False
+        self.is_done = self._is_cancelled = False
 
     def begin(self) -> None:
         """In the engine's thread."""
@@ -58,7 +58,8 @@ class _Job:
     async def _run(self) -> None:
         # Not by callbacks of the task: each would take the event loop another turn, with its system calls.
         try:
-            self._result = await self._coroutine
+            result = await self._coroutine
+            self._result = None if self._is_cancelled else result
         except BaseException as error:
             self._error = error
         finally:
@@ -67,8 +68,10 @@ class _Job:
             self._tell()
 
     def cancel(self) -> None:
-        """In the engine's thread, after it was begun."""
+        """In the engine's thread, after it was begun. Its result is dropped: the caller's traceback keeps this job, and would
+        keep a permit with it."""
         assert self._task is not None
+        self._is_cancelled, self._result = True, None
         # A task that is cancelled before its first step never takes it.
         asyncio.get_running_loop().call_soon(self._task.cancel)
 
