@@ -15,7 +15,7 @@ from tollgate_client.engine import thread
 from tollgate_client.engine.acquire import SharedResult, decide, urgency
 from tollgate_client.engine.cluster import Cluster
 from tollgate_client.engine.starts import Start
-from tollgate_client.errors import CameTooLate, TollgateError
+from tollgate_client.errors import CameTooLate, Stopped, TollgateError
 from tollgate_client.permit import BasePermit
 from tollgate_client.request import MAX_WAIT_MAX, PermitRequest
 from tollgate_client.steps import Engine, Steps
@@ -100,7 +100,9 @@ def acquire_patiently(
             rest = REST_MIN * 2 ** min(denials, 4) if error.retry_after is None else error.retry_after
             rest = min(max(rest, REST_MIN), REST_MAX) * random.uniform(1, 1.5)
             spent = clock.now() - asked_at + rest
-            if not error.is_temporary or (spent >= patience and request.patience < math.inf):
+            if isinstance(error, Stopped) or not error.is_temporary:
+                raise
+            if spent >= patience and request.patience < math.inf:
                 raise
             log.info("there is no permit yet; it is asked for again in %.0f s: %s", rest, error)
         patience -= spent
