@@ -87,7 +87,7 @@ def _handler(vendor):
             self.end_headers()
             self.wfile.write(data)
 
-        do_PUT = do_POST = do_GET
+        do_PUT = do_POST = do_HEAD = do_GET
 
         def log_message(self, *_):
             pass

@@ -86,7 +86,7 @@ class PermitStream:
         self._is_flush_due = False
         self._pinged_at: float | None = None
         self._read = bytearray()
-        self._is_misread = False
+        self._is_misread = self._has_ended = False
 
     async def open(self, token: str | None, tls: ssl.SSLContext | None) -> None:
         """Connects. Raises what an event loop raises when that fails."""
@@ -99,7 +99,7 @@ class PermitStream:
     @property
     def is_usable(self) -> bool:
         """Whether calls can be made over it."""
-        return self.stands.done() and self.stands.result()
+        return self.stands.done() and not self._has_ended
 
     @property
     def is_idle(self) -> bool:
@@ -150,7 +150,8 @@ class PermitStream:
             del self._open[call.id]
             self._cancelled.append(call.id)
             self._flush_soon()
-            call.answer.set_result(Fault(f"no answer from {self.node}: not in time", is_late=True))
+            if not call.answer.done():
+                call.answer.set_result(Fault(f"no answer from {self.node}: not in time", is_late=True))
         while self._given_up and next(iter(self._given_up.values()))[0] < now - CROSSES_FOR:
             del self._given_up[next(iter(self._given_up))]
         if self._pinged_at is not None and now > self._pinged_at + PING_TIMEOUT:
@@ -230,7 +231,7 @@ class PermitStream:
     def ended(self, why: str) -> None:
         if not self.stands.done():
             self.stands.set_result(False)
-        self._request = None
+        self._request, self._has_ended = None, True
         fault = Fault(f"no answer from {self.node}: {why}", is_of_message=self._is_misread)
         calls, self._open = self._open, {}
         for call in calls.values():

@@ -76,9 +76,9 @@ class Streams:
             stream.close()
 
     async def _open(self, node: str) -> None:
-        token = self._token()
         stream = PermitStream(node, lambda leader: self._told_leader(leader, node), self._ended)
         try:
+            token = self._token()
             await asyncio.wait_for(stream.open(token, self._tls(node)), OPENS_WITHIN)
             await asyncio.wait({stream.stands}, timeout=OPENS_WITHIN)
         except (OSError, asyncio.TimeoutError, TollgateError) as error:
