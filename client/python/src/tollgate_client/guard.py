@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from tollgate_client.engine import thread
 from tollgate_client.engine.grant import Grant
 from tollgate_client.errors import LeaseLost
 
@@ -25,7 +26,7 @@ class Guard:
             self._timer = loop.call_later(timeout, self._stop, asyncio.TimeoutError(f"no answer within {timeout:g} s"))
         if grant.held_until is not None:
             why = LeaseLost(f"the lease of the permit for {grant.resource!r} was lost, so the call was stopped")
-            grant.on_lost(lambda: loop.is_closed() or loop.call_soon_threadsafe(self._stop, why))
+            grant.on_lost(lambda: thread.call_in(loop, self._stop, why))
 
     def _stop(self, why: Exception) -> None:
         if self._task is not None and self._why is None:

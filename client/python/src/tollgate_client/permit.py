@@ -201,7 +201,7 @@ class AsyncPermit(BasePermit):
     async def lost(self) -> None:
         """Waits until the lease is lost: for ever, if all goes well."""
         loop, lost = asyncio.get_running_loop(), asyncio.Event()
-        self._grant.on_lost(lambda: loop.is_closed() or loop.call_soon_threadsafe(lost.set))
+        self._grant.on_lost(lambda: thread.call_in(loop, lost.set))
         await lost.wait()
 
     async def __aenter__(self) -> AsyncPermit:

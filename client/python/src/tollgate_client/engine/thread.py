@@ -10,12 +10,14 @@ in batches: one wake-up for all that is there.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import selectors
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
+from queue import SimpleQueue
 from typing import Any, ParamSpec, TypeVar
 
 T = TypeVar("T")
@@ -151,9 +153,13 @@ class _Thread:
     def _wake_all(self) -> None:
         done, self._done = self._done, {}
         for loop, waiters in done.items():
-            # A loop that is closed has nobody left who waits.
-            if not loop.is_closed():
-                loop.call_soon_threadsafe(_wake, waiters)
+            call_in(loop, _wake, waiters)
+
+
+def call_in(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *arguments: object) -> None:
+    """Has a function called in a loop of the program, unless that is closed: then nobody is left who waits."""
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(function, *arguments)
 
 
 def _wake(waiters: list[asyncio.Future[None]]) -> None:
@@ -209,6 +215,20 @@ def wait(doing: Coroutine[Any, Any, T]) -> T:
     job = _begin(engine, doing, done)
     try:
         done.acquire()
+    except BaseException:
+        engine.post(job.cancel)
+        raise
+    result: T = job.result()
+    return result
+
+
+def serve(doing: Coroutine[Any, Any, T], chores: SimpleQueue[Callable[[], object] | None]) -> T:
+    """As `wait`, but this thread does the chores that it is given meanwhile."""
+    engine, job = _engine(), _Job(doing, lambda: chores.put(None))
+    engine.post(job.begin)
+    try:
+        while (chore := chores.get()) is not None:
+            chore()
     except BaseException:
         engine.post(job.cancel)
         raise

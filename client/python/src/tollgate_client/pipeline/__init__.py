@@ -11,8 +11,9 @@ from tollgate_client.base import BaseClient, rules
 from tollgate_client.clock import Seconds
 from tollgate_client.engine import thread
 from tollgate_client.permit import AsyncPermit, Permit
+from tollgate_client.pipeline.program import InLoop, OnThreads
 from tollgate_client.pipeline.progress import DeadLetter, Progress
-from tollgate_client.pipeline.run import Hooks, InLoop, OnThreads, Plan, Run
+from tollgate_client.pipeline.run import Hooks, Plan, Run
 from tollgate_client.request import PermitOptions
 from tollgate_client.retries import Retries
 from tollgate_client.stop import Stop
@@ -81,11 +82,13 @@ class Pipeline(_Pipeline[T]):
     """Drains a stream of tasks, each on a thread: `Pipeline(client, "hubspot/acme", put).run(contacts)`."""
 
     def run(self, tasks: Iterable[T]) -> Progress:
-        """Until all are done, or have failed for good."""
-        # One more to take tasks, and one for the user's other functions.
-        threads = ThreadPoolExecutor(self._plan.concurrency + 2, "tollgate-pipeline")
+        """Until all are done, or have failed for good. The tasks are read in this thread. If that fails, no more calls begin:
+        tasks that were read go to the dead letters, and the error is raised."""
+        # One more for the user's other functions.
+        threads = ThreadPoolExecutor(self._plan.concurrency + 1, "tollgate-pipeline")
+        program = OnThreads(threads)
         try:
-            return thread.wait(Run(self._plan, self._progress, self._stop, OnThreads(threads), Permit).drain(tasks))
+            return thread.serve(Run(self._plan, self._progress, self._stop, program, Permit).drain(iter(tasks)), program.chores)
         finally:
             threads.shutdown(wait=False, cancel_futures=True)
 

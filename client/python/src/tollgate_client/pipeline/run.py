@@ -5,19 +5,18 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import heapq
-import inspect
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
-from concurrent.futures import Executor
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from tollgate_client.base import BaseClient
-from tollgate_client.call import Done, Rules, call
+from tollgate_client.call import Rules, call
+from tollgate_client.engine import thread
 from tollgate_client.errors import InvalidRequest, NotFound, Refused, Stopped
 from tollgate_client.permit import BasePermit
+from tollgate_client.pipeline.program import Program
 from tollgate_client.pipeline.progress import DeadLetter, Progress
 from tollgate_client.request import PermitOptions, PermitRequest, Priority
-from tollgate_client.steps import Steps, drive, drive_async
 from tollgate_client.stop import Stop
 
 T = TypeVar("T")
@@ -28,50 +27,6 @@ URGENT_SHARE = 8
 _URGENCY = {Priority.HIGH: 0, Priority.MEDIUM: 1, Priority.LOW: 2}
 
 _END: Any = object()
-
-
-class Program(Protocol):
-    """Where the user's functions run."""
-
-    async def do(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Calls a function."""
-
-    async def take(self, steps: Steps[Done]) -> Done:
-        """Makes a call."""
-
-    def interrupt(self, taking: asyncio.Task[None] | None) -> None:
-        """Ends the wait for another task of the stream, if none can be lost by that."""
-
-
-class OnThreads:
-    """For functions that block."""
-
-    def __init__(self, threads: Executor) -> None:
-        self._threads = threads
-
-    async def do(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, function, *arguments)
-
-    async def take(self, steps: Steps[Done]) -> Done:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, drive, steps)
-
-    def interrupt(self, taking: asyncio.Task[None] | None) -> None:
-        """A thread takes its task all the same."""
-
-
-class InLoop:
-    """For functions that are awaited."""
-
-    async def do(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        done = function(*arguments)
-        return await done if inspect.isawaitable(done) else done
-
-    async def take(self, steps: Steps[Done]) -> Done:
-        return await drive_async(steps)
-
-    def interrupt(self, taking: asyncio.Task[None] | None) -> None:
-        if taking is not None:
-            taking.cancel()
 
 
 @dataclass(frozen=True)
@@ -125,27 +80,30 @@ class Run(Generic[T]):
         self._patient = 0
         """Calls under way that are not urgent."""
         self._happened = asyncio.Event()
-        self._problem: Exception | None = None
+        self._has_room = asyncio.Event()
+        self._problem: BaseException | None = None
 
     async def drain(self, tasks: Iterable[T] | AsyncIterable[T]) -> Progress:
         """Until all are done, or have failed for good."""
         source = aiter(tasks) if isinstance(tasks, AsyncIterable) else iter(tasks)
         loop = asyncio.get_running_loop()
-        self._stop.on_set(lambda: loop.call_soon_threadsafe(self._happened.set))
+        self._stop.on_set(lambda: thread.call_in(loop, self._happened.set))
         self._taking = loop.create_task(self._take(source))
         try:
             while self._taking or self._calls or self._queue:
-                if self._stop.is_set:
+                if self._is_stopped:
                     self._program.interrupt(self._taking)
-                    # Without a place for what is handed back, it is done first.
-                    if self._plan.hooks.dead_letters:
+                    # Without a place for what is handed back, it is done first, unless the run has failed.
+                    if self._plan.hooks.dead_letters or self._problem is not None:
                         self._no_more_calls.set()
                         await self._hand_back()
                 while (queued := self._next()) is not None:
                     self._patient += queued.urgency > 0
                     self._calls.add(loop.create_task(self._work(queued)))
                 self._progress.queued, self._progress.running = len(self._queue), len(self._calls)
-                await self._happened.wait()
+                self._has_room.set()
+                if self._taking or self._calls:
+                    await self._happened.wait()
                 self._happened.clear()
         except BaseException:
             self._stop.set()
@@ -159,37 +117,41 @@ class Run(Generic[T]):
             raise self._problem
         return self._progress
 
+    @property
+    def _is_stopped(self) -> bool:
+        return self._stop.is_set or self._problem is not None
+
+    def _fail(self, problem: BaseException) -> None:
+        """Begins no more calls, and has the first problem raised when those under way have ended."""
+        self._problem = self._problem or problem
+        self._happened.set()
+
     async def _take(self, source: Iterator[T] | AsyncIterator[T]) -> None:
         """Takes tasks from the stream, no more than there is room for."""
         try:
-            while not self._stop.is_set:
+            while not self._is_stopped:
                 if isinstance(source, AsyncIterator):
                     task = await anext(source, _END)
                 else:
-                    task = await self._program.do(next, source, _END)
+                    task = await self._program.read(next, source, _END)
                 if task is _END:
                     break
                 self._progress.taken += 1
                 await self._enqueue(task)
                 self._happened.set()
-                while len(self._queue) >= self._plan.look_ahead and not self._stop.is_set:
-                    await self._room()
+                while len(self._queue) >= self._plan.look_ahead and not self._is_stopped:
+                    self._has_room.clear()
+                    await self._has_room.wait()
         except Exception as error:
-            self._problem = error
+            self._fail(error)
         finally:
             self._taking = None
             self._happened.set()
 
-    async def _room(self) -> None:
-        """Until a call has ended, which makes room."""
-        if self._calls:
-            await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
-        await asyncio.sleep(0)
-
     async def _enqueue(self, task: T) -> None:
         plan = self._plan
         try:
-            own = plan.hooks.options_for(task) if plan.hooks.options_for else {}
+            own = await self._program.read(plan.hooks.options_for, task) if plan.hooks.options_for else {}
             request = plan.client._call_request(plan.resource, {**plan.options, **own})
         except Exception as error:
             await self._bury(task, error, 0)
@@ -226,11 +188,14 @@ class Run(Generic[T]):
                 await self._program.do(self._plan.hooks.on_done, queued.task, done.value)
             self._progress.done += 1
         except Exception as error:
-            if tries == 0 and isinstance(error, NotFound | InvalidRequest) and not self._plan.hooks.options_for:
+            is_closed = isinstance(error, Stopped) and not self._no_more_calls.is_set
+            if is_closed or (tries == 0 and isinstance(error, NotFound | InvalidRequest) and not self._plan.hooks.options_for):
                 # No other task would have a permit, either.
-                self._problem = error
-                self._stop.set()
+                self._fail(error)
             await self._bury(queued.task, error, tries)
+        except (SystemExit, KeyboardInterrupt) as end:
+            # Raised in a task, these end its event loop, which may be the one that renews all leases.
+            self._fail(end)
         finally:
             self._progress.retries += max(tries - 1, 0)
             self._patient -= queued.urgency > 0
@@ -251,7 +216,6 @@ class Run(Generic[T]):
         if self._plan.hooks.dead_letters:
             try:
                 await self._program.do(self._plan.hooks.dead_letters, DeadLetter(task, error, tries))
-            except Exception as problem:
+            except (Exception, SystemExit, KeyboardInterrupt) as problem:
                 # Further ones would be lost, too.
-                self._problem = problem
-                self._stop.set()
+                self._fail(problem)
