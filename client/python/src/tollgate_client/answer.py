@@ -46,7 +46,7 @@ class Answer:
         Vendors' own forms are the cluster's to read. Dates are by the vendor's clock, if it tells that: this one may be wrong."""
         answered_at = _timestamp(self.headers.get("date", "")) or time.time()
         waits = [0.0]
-        parts = [part.strip() for part in self.headers.get("retry-after", "").split(",")]
+        parts = [part.strip() for part in str(self.headers.get("retry-after", "")).split(",")]
         for part in parts:
             try:
                 waits.append(float(part))
@@ -64,9 +64,10 @@ class Answer:
 
     def to_wire(self, vendor: str) -> dict[str, Any]:
         """As the API has it (`VendorFeedback`)."""
-        wire: dict[str, Any] = {"status": self.status, "headers": dict(self.headers)}
+        wire: dict[str, Any] = {"status": self.status, "headers": {str(name): str(value) for name, value in self.headers.items()}}
         if self.body:
-            wire["body"] = base64.b64encode(self.body).decode()
+            body = self.body if isinstance(self.body, bytes | bytearray) else str(self.body).encode(errors="replace")
+            wire["body"] = base64.b64encode(body).decode()
         return wire | ({"vendor": vendor} if vendor else {})
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -12,7 +13,7 @@ from typing import Any
 from tollgate_client import clock, observe, seldom
 from tollgate_client.engine import exit, thread
 from tollgate_client.engine.cluster import Cluster, Message
-from tollgate_client.errors import Conflict, InvalidRequest, LeaseLost, NotFound, TollgateError
+from tollgate_client.errors import Conflict, InvalidRequest, LeaseLost, NotFound, TollgateError, invalid
 from tollgate_client.observe import Ended, Observation
 from tollgate_client.request import PermitRequest
 
@@ -58,6 +59,16 @@ class Ending:
     amounts: Mapping[str, int] | None = None
     shared: Message | None = None
     """What others have of the call: `result` and `resultTtl`."""
+
+    def used(self) -> Message:
+        """`cost` and `amounts`, as the API has them. They may come straight from a vendor's answer."""
+        try:
+            used: dict[str, Any] = {} if self.cost is None else {"cost": math.ceil(float(self.cost))}
+            if self.amounts:
+                used["amounts"] = {str(name): math.ceil(float(amount)) for name, amount in self.amounts.items()}
+        except (TypeError, ValueError, OverflowError):
+            raise invalid("cost, amounts", f"must be numbers, not {self.cost!r}, {self.amounts!r}") from None
+        return used
 
     @property
     def needs_reading(self) -> bool:
@@ -155,13 +166,7 @@ class Grant:
                 understood = await self._report_late(observation)
                 await self._release(replace(ending, observation=Observation(Ended.ANSWERED)))
                 return understood
-            try:
-                released = await self._release(ending)
-            except InvalidRequest as error:
-                # Such as a dimension that no limit has. The permit is still held.
-                log.warning("what a call to %s used, or its result, was not taken: %s", self.resource, error)
-                released = await self._release(Ending(observation))
-            return Understood.of(released.get("understood"))
+            return Understood.of((await self._release(ending)).get("understood"))
         except LeaseLost:
             # An earlier try has ended it, or the call took longer than its permit was remembered. What the vendor said counts.
             return await self._report_late(observation)
@@ -202,16 +207,19 @@ class Grant:
         return await self.tell(observation)
 
     async def _release(self, ending: Ending) -> Message:
-        message: dict[str, Any] = {
-            "permitId": self.id,
-            "outcome": ending.observation.outcome,
-            **self._feedback(ending.observation),
-            **(ending.shared or {}),
-        }
-        if ending.cost is not None:
-            message["cost"] = ending.cost
-        if ending.amounts:
-            message["amounts"] = dict(ending.amounts)
+        """What is refused as wrong, such as a dimension that no limit has, is left out: the slots are to be free in any case."""
+        bare = {"permitId": self.id, "outcome": ending.observation.outcome}
+        answered = bare | self._feedback(ending.observation)
+        try:
+            return await self._send_release({**answered, **(ending.shared or {}), **ending.used()})
+        except InvalidRequest as error:
+            log.warning("a part of the report of a call to %s was not taken: %s", self.resource, error)
+        try:
+            return await self._send_release(answered)
+        except InvalidRequest:
+            return await self._send_release(bare)
+
+    async def _send_release(self, message: Message) -> Message:
         left = 0 if self.held_until is None else self.held_until - clock.now()
         answered = await self.cluster.call("PermitService/ReleasePermit", message, deadline=max(left, SETTLE_DEADLINE))
         return answered.message
