@@ -14,7 +14,6 @@ from tollgate_client.base import BaseClient, rules
 from tollgate_client.batch import AsyncBatches, Results
 from tollgate_client.clock import Seconds
 from tollgate_client.engine import thread
-from tollgate_client.engine.cluster import Cluster
 from tollgate_client.engine.grant import Understood
 from tollgate_client.permit import AsyncPermit
 from tollgate_client.pipeline import PATIENCE
@@ -46,7 +45,7 @@ class AsyncClient(BaseClient):
 
         Raises `Denied` when there is none, after `max_wait`. Cancelling it leaves the queue.
         """
-        return Asked(self._cluster, self._request(resource, options))
+        return Asked(self, self._request(resource, options))
 
     acquire = permit
 
@@ -218,8 +217,9 @@ class Asked:
     """A permit that is asked for when this is awaited, or entered by `async with`. One may be for many tasks, as with
     `asyncio.Semaphore`: each time there is a new permit."""
 
-    def __init__(self, cluster: Cluster, request: PermitRequest) -> None:
-        self._cluster = cluster
+    def __init__(self, client: AsyncClient, request: PermitRequest) -> None:
+        # Not its cluster: a forked child has another one.
+        self._client = client
         self._request = request
         self._entered: dict[asyncio.Task[Any] | None, list[AsyncPermit]] = {}
 
@@ -227,7 +227,7 @@ class Asked:
         return self._ask().__await__()
 
     async def _ask(self) -> AsyncPermit:
-        permit = await drive_async(acquire_permit(self._cluster, self._request, AsyncPermit))
+        permit = await drive_async(acquire_permit(self._client._cluster, self._request, AsyncPermit))
         assert isinstance(permit, AsyncPermit)
         return permit
 

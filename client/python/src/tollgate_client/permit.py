@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -89,7 +90,7 @@ class BasePermit:
 
     def on_lost(self, callback: Callable[[], Any]) -> None:
         """Has something called when the lease is lost, on another thread: such as the end of a connection."""
-        self._grant.on_lost(callback)
+        self._grant.on_lost(threading.Thread(target=callback, name="tollgate-lost", daemon=True).start)
 
     def answered(self, response: R, *, cost: int | None = None, amounts: Mapping[str, int] | None = None) -> R:
         """Takes down what the vendor answered, and gives it back. The whole fleet hears of it when the permit ends.
