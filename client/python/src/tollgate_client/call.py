@@ -132,7 +132,9 @@ def _tell(tried: _Tried, observation: Observation, sharing: Sharing) -> Steps[Un
     """Tells the cluster how it went, and what it understood of that. The permit ends, unless the vendor is still at work on
     the body of its response."""
     permit = tried.permit
-    if tried.error is None and permit._holds(tried.value):
+    # `work` may return what reads from the response that it has reported. A shared call has its whole result.
+    reported = None if permit._grant.request.coalesce_key else permit._response
+    if tried.error is None and (permit._holds(tried.value) or (reported is not None and permit._holds(reported))):
         needs_reading = observation.answer is not None and observation.answer.says_more_than_success
         understood = (yield Entrusted(permit._grant.tell(observation), SETTLE_DEADLINE)) if needs_reading else None
     else:

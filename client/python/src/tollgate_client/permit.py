@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from tollgate_client import clock, observe
-from tollgate_client.engine import thread
+from tollgate_client.engine import exit, thread
 from tollgate_client.engine.cluster import Message
 from tollgate_client.engine.grant import SETTLE_DEADLINE, Ending, Grant, Understood, is_inherited
 from tollgate_client.errors import LeaseLost, TollgateError, invalid
@@ -149,7 +149,12 @@ class BasePermit:
         return hold(response, self.check, self._drop)
 
     def _drop(self) -> None:
-        if self._ends():
+        if not self._ends():
+            return
+        ending = self._grant.unheard
+        if ending is not None and exit.is_forked() and not thread.has_loop():
+            thread.entrust(self._grant.settle(ending), ending.patience)
+        else:
             _forget(self._grant)
 
     def _ends(self) -> bool:
@@ -157,7 +162,7 @@ class BasePermit:
         return self._dropped.detach() is not None and not is_inherited(self._grant)
 
     def _leave_behind(self, error: BaseException | None, shared: Message | None = None) -> None:
-        """Ends it without holding up a caller that has been stopped."""
+        """Ends it without holding up a caller that has been stopped, unless its process may end at any moment."""
         self._grant.unheard = replace(self._ending(error), shared=shared)
         self._drop()
 

@@ -34,7 +34,7 @@ def hold(response: Any, check: Callable[[], object], ended: Ended) -> bool:
     # urllib3, which requests uses, reads from the response of http.client; and that is what urllib returns.
     raw = getattr(response, "raw", response)
     original = getattr(raw, "_original_response", None) or raw
-    if not isinstance(original, http.client.HTTPResponse) or original.isclosed():
+    if not isinstance(original, http.client.HTTPResponse) or original.isclosed() or original.length == 0:
         return False
     _hold_http_client(original, ended)
     if raw is not response and hasattr(raw, "stream"):

@@ -29,9 +29,6 @@ RENEW_PAUSE = 0.1
 # be freed for as long as it is held, since others wait for it.
 SETTLE_DEADLINE = 5.0
 
-# How long a caller is held up by that if the vendor's answer needs no reading, so that its next call comes after it.
-SETTLE_PATIENCE = 1.0
-
 
 @dataclass(frozen=True)
 class Understood:
@@ -80,9 +77,7 @@ class Ending:
     def patience(self) -> float:
         """How long its caller waits until the cluster has heard of it. The next call is to come after a refusal was read; and a
         process that was forked may end at any moment."""
-        if self.needs_reading:
-            return SETTLE_DEADLINE
-        return SETTLE_PATIENCE if exit.is_forked() else 0
+        return SETTLE_DEADLINE if self.needs_reading or exit.is_forked() else 0
 
 
 class Grant:
@@ -139,7 +134,7 @@ class Grant:
         # A request that its caller has named may be made again, and is to have its permit.
         is_refund = ending.observation == observe.NOT_SENT and not self.request.request_id
         if self.held_until is not None or is_refund or ending.observation.answer is not None:
-            self.cluster.background.spawn(self.end(ending))
+            self.cluster.background.spawn(self.settle(ending))
 
     def settle_unused(self) -> None:
         """The vendor was not called: everything that it debited goes back."""
