@@ -1,5 +1,6 @@
 """The side of `StreamPermits` that a node has, for the fake one."""
 
+import contextlib
 import json
 import threading
 
@@ -71,7 +72,8 @@ class StreamServer:
         else:
             answer["error"] = told.of_one_call(CODES.get(told.body["code"], 14))
         data = json.dumps({"answers": [answer], "leader": self._fake.leader}).encode()
-        with self._lock:
+        # The client may have hung up.
+        with self._lock, contextlib.suppress(OSError):
             self._http.send_data(stream, bytes([0]) + len(data).to_bytes(4, "big") + data)
             self._flush()
 

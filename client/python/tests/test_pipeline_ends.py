@@ -32,7 +32,7 @@ def test_no_call_begins_when_the_source_has_failed(node, client, has_dead_letter
 
 
 def test_the_source_is_read_in_the_callers_thread(client):
-    """Cursors of SQLite and Django belong to a thread; and what runs in the client's own thread keeps leases from being renewed."""
+    """Cursors of SQLite belong to a thread; and what runs in the client's own thread keeps leases from being renewed."""
     threads = set()
 
     def options_for(_):

@@ -98,3 +98,13 @@ def test_a_permit_goes_back_that_arrives_while_its_caller_is_cancelled(node, slo
             assert [released["outcome"] for released in node.released] == ["OUTCOME_NOT_SENT"], kept
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(("options", "returned"), [({}, ["late"]), ({"request_id": "mine"}, [])], ids=["own id", "named"])
+def test_a_late_permit_of_a_repeated_try_goes_back_unless_another_caller_may_have_it(node, client, options, returned):
+    answers = [Fake.LOSE, {"granted": {"permitId": "late", "useWithin": "0s", "lease": "60s", "replayed": True}}]
+    node._answer = lambda method, _: answers.pop(0) if method == "AcquirePermit" and answers else None
+    permit = client.permit("a", **options)
+    thread.wait(client._cluster.background.idle(20))
+    assert [released["permitId"] for released in node.released] == returned
+    permit.release()

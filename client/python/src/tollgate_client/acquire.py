@@ -54,7 +54,7 @@ def acquire(
         if is_in_time:
             return permit
         thread.post(partial(cluster.note_late, request.resource))
-        if not permit._grant.message.get("replayed"):
+        if not permit._grant.may_be_in_use:
             why = permit._why_late()
             seldom.warn(why, "a permit for %s came too late to be used, and went back: %s", permit.resource, why)
         permit._refuse()

@@ -118,9 +118,9 @@ class BasePermit:
         return Ending(observation, self._cost, self._amounts)
 
     def _refuse(self) -> None:
-        """It came too late to be used. If it was granted to a request with the same id before, that one may have used it."""
+        """It came too late to be used."""
         if self._ends():
-            thread.post(self._grant.leave if self._grant.message.get("replayed") else self._grant.settle_unused)
+            thread.post(self._grant.leave if self._grant.may_be_in_use else self._grant.settle_unused)
 
     def _why_late(self) -> str:
         """What kept it."""

@@ -104,6 +104,11 @@ class Grant:
             cluster.background.debts.add(self)
             self._renew_later(granted_from, lease)
 
+    @property
+    def may_be_in_use(self) -> bool:
+        """Whether another caller with the same `request_id` may have it. Nobody else knows an id that this client has made."""
+        return bool(self.request.request_id and self.message.get("replayed"))
+
     def is_held(self) -> bool:
         """Whether its slots are held for certain, or it needs none."""
         return not self._is_lost and (self.held_until is None or clock.now() < self.held_until)
