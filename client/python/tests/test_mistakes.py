@@ -142,3 +142,21 @@ def test_one_wrong_address_of_two_is_passed_over():
         wrong = answer_with(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n")
         tollgate.Client([wrong, node.address]).permit("a").release()
         assert len(node.of("AcquirePermit")) == 1
+
+
+def test_an_unknown_option_is_refused_with_those_that_there_are():
+    client = tollgate.Client("127.0.0.1:1")
+    with pytest.raises(TypeError, match=r"'maxwait'.*max_wait"):
+        client.permit("a", maxwait=30)
+    for ask in (lambda: client.call("a", print, timeout=5), lambda: client.limited("a", timeout=5)):
+        with pytest.raises(TypeError, match="give the timeout to the HTTP library"):
+            ask()
+    tollgate.AsyncClient("127.0.0.1:1").limited("a", timeout=5)
+
+
+def test_alternatives_are_checked():
+    for wrong in ({"cost": NAN}, {"amounts": {"tokens": object()}}):
+        with pytest.raises(tollgate.InvalidRequest, match="must be a whole number"):
+            tollgate.Alternative("b", **wrong)
+    with pytest.raises(tollgate.InvalidRequest, match=r"^alternatives: must "):
+        tollgate.Client("127.0.0.1:1").permit("a", alternatives=[None])

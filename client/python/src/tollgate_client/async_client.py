@@ -35,6 +35,8 @@ P = ParamSpec("P")
 class AsyncClient(BaseClient):
     """Asks a cluster for permits, and makes calls under them. One is enough for a program: it is for all its event loops."""
 
+    _CALL_OPTIONS = (*BaseClient._CALL_OPTIONS, "timeout")
+
     def permit(self, resource: str, **options: Unpack[PermitOptions]) -> Asked:
         """A permit to call a resource, such as `salesforce/acme`. `PermitOptions` says what can be asked for.
 

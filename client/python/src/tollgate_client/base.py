@@ -30,6 +30,8 @@ _clients: weakref.WeakSet[BaseClient] = weakref.WeakSet()
 class BaseClient:
     """A client of one cluster, for all threads, event loops and forks of a program."""
 
+    _CALL_OPTIONS: tuple[str, ...] = ("idempotent", "retries", "patience")
+
     def __init__(
         self,
         nodes: str | Iterable[str] | None = None,
@@ -86,11 +88,15 @@ class BaseClient:
             thread.entrust(self._unreported_work.told(), exit.PATIENCE)
 
     def _request(self, resource: str, options: PermitOptions, **more: Any) -> PermitRequest:
+        if unknown := options.keys() - _OPTIONS:
+            known = ", ".join(PermitOptions.__annotations__)
+            cure = "give the timeout to the HTTP library" if "timeout" in unknown else f"a permit has {known}"
+            raise TypeError(f"there is no option {min(unknown)!r} here: {cure}")
         return PermitRequest(resource, **{**options, **more})
 
     def _check_call(self, resource: str, options: Mapping[str, Any]) -> None:
         """Refuses wrong options of calls that are made later."""
-        how = {name: value for name, value in options.items() if name in _HOW}
+        how = {name: value for name, value in options.items() if name in self._CALL_OPTIONS}
         rules(**{"idempotent": False, "retries": None, "patience": 0, **how})
         self._call_request(resource, cast(PermitOptions, {name: value for name, value in options.items() if name not in how}))
 
@@ -100,7 +106,7 @@ class BaseClient:
         return self._request(resource, {"max_wait": MAX_WAIT, **options}, **more)
 
 
-_HOW = ("idempotent", "retries", "patience", "timeout")
+_OPTIONS = frozenset(PermitRequest.__annotations__)
 
 
 def rules(idempotent: bool, retries: Retries | int | None, patience: Seconds, timeout: Seconds | None = TIMEOUT) -> Rules:

@@ -35,6 +35,12 @@ class Alternative:
     amounts: Mapping[str, int] = field(default_factory=dict)
     key: str = ""
 
+    def __post_init__(self) -> None:
+        if self.cost is not None:
+            checks.count("cost", self.cost, 1)
+        if self.amounts:
+            checks.amounts("amounts", self.amounts)
+
     def to_wire(self) -> dict[str, Any]:
         """As the API has it."""
         return _without_defaults(self)
@@ -108,7 +114,8 @@ class PermitRequest:
             checks.amounts("amounts", self.amounts)
         if not isinstance(self.keeps_slot, bool):
             raise invalid("keeps_slot", f"must be True or False, not {self.keeps_slot!r}")
-        if isinstance(self.alternatives, str) or not isinstance(self.alternatives, Sequence):
+        is_list = isinstance(self.alternatives, Sequence) and not isinstance(self.alternatives, str)
+        if not is_list or not all(isinstance(other, str | Alternative) for other in self.alternatives):
             raise invalid("alternatives", "must be a list of names")
         if isinstance(self.priority, str) and self.priority.upper() in Priority.__members__:
             object.__setattr__(self, "priority", Priority[self.priority.upper()])
