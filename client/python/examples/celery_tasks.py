@@ -26,13 +26,25 @@ def sync_contact(task: Any, contact: dict[str, object], failures: int = 0) -> No
     try:
         with client.permit("hubspot/acme", consumer="sync", max_wait=2) as permit:
             response = permit.answered(httpx.put(f"{CRM}/contacts/{contact['id']}", json=contact, timeout=30))
-    except tollgate.Denied as denied:
-        raise task.retry(countdown=denied.retry_after or 60) from None
+    except tollgate.TollgateError as error:
+        if not error.is_temporary:
+            raise
+        raise task.retry(countdown=error.retry_after or 60) from None
+    except httpx.TransportError:
+        retry_failure(task, contact, failures)
+        client.report_work("hubspot/acme", dead_letters=1)
+        raise
     if response.status_code == 429:
         # All workers get no permit before the vendor wants calls again.
         raise task.retry(countdown=1)
-    if response.status_code >= 500 and failures + 1 < TRIES:
-        raise task.retry(args=[contact, failures + 1], countdown=2**failures)
+    if response.status_code >= 500:
+        retry_failure(task, contact, failures)
     if response.status_code >= 400:
         client.report_work("hubspot/acme", dead_letters=1)
     response.raise_for_status()
+
+
+def retry_failure(task: Any, contact: dict[str, object], failures: int) -> None:
+    """Sends the task back to the queue, unless this was its last try."""
+    if failures + 1 < TRIES:
+        raise task.retry(args=[contact, failures + 1], kwargs={}, countdown=2**failures)
