@@ -42,6 +42,16 @@ def test_callers_that_have_gone_keep_no_turn():
     asyncio.run(run())
 
 
+def test_requests_whose_wait_is_over_are_not_all_let_in_at_once(monkeypatch):
+    monkeypatch.setattr("tollgate_client.engine.starts.PATIENCE_MIN", 0)
+
+    async def run():
+        starts = Starts()
+        return await asyncio.gather(*(starts.turn((1, 0), 0) for _ in range(100)))
+
+    assert asyncio.run(run()).count(None) > 0
+
+
 def test_a_program_that_begins_many_calls_at_once_makes_them_all():
     """Each takes 5 ms of the event loop, and 100 permits come at a time, of which each may be used for 200 ms."""
     with Fake() as node:

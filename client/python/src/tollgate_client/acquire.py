@@ -15,7 +15,7 @@ from tollgate_client.engine import thread
 from tollgate_client.engine.acquire import SharedResult, decide, urgency
 from tollgate_client.engine.cluster import Cluster
 from tollgate_client.engine.starts import Start
-from tollgate_client.errors import CameTooLate, Stopped, TollgateError
+from tollgate_client.errors import CameTooLate, Denied, Stopped, TollgateError
 from tollgate_client.permit import BasePermit
 from tollgate_client.request import MAX_WAIT_MAX, PermitRequest
 from tollgate_client.steps import Engine, Steps
@@ -78,6 +78,8 @@ async def _decide_in_turn(
         return await unless_closed(decide(cluster, request, asked_at, permits)), None
     left = asked_at + min(request.patience, MAX_WAIT_MAX) - clock.now()
     start = await unless_closed(starts.turn((urgency(request), asked_at), left))
+    if start is None:
+        raise Denied.of({"reason": "DENIAL_REASON_OTHERS_WAIT", "resource": request.resource})
     try:
         decided = await unless_closed(decide(cluster, request, asked_at, permits))
     except BaseException:

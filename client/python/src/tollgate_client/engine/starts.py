@@ -28,8 +28,11 @@ ONE_BURST = 0.25
 SAID_WITHIN = 1.0
 
 # A request without an answer after so long waits at the cluster. It makes room, as there may be permits for those behind it: they
-# can be more urgent, or of another subject. Each request waits here at least so long, whatever its `max_wait`.
+# can be more urgent, or of another subject.
 ANSWERED_WITHIN = 1.0
+
+# A request waits here at least until those have made room, whatever its `max_wait`.
+PATIENCE_MIN = 2 * ANSWERED_WITHIN
 
 
 class Starts:
@@ -38,26 +41,25 @@ class Starts:
     def __init__(self) -> None:
         self._most = FIRST
         self._open = 0
-        self._line: list[tuple[Order, int, asyncio.Future[None]]] = []
+        self._line: list[tuple[Order, int, asyncio.Future[bool]]] = []
         self._numbers = itertools.count()
         self._cut_at = clock.now()
 
-    async def turn(self, order: Order, patience: float) -> Start:
-        """Waits until another permit may be asked for, or the patience is over: the most urgent first, then the oldest."""
+    async def turn(self, order: Order, patience: float) -> Start | None:
+        """Waits until another permit may be asked for: the most urgent first, then the oldest. None: the patience is over."""
         loop = asyncio.get_running_loop()
-        turn: asyncio.Future[None] = loop.create_future()
+        turn: asyncio.Future[bool] = loop.create_future()
         heapq.heappush(self._line, (order, next(self._numbers), turn))
         self._let_in()
-        timer = loop.call_later(max(patience, ANSWERED_WITHIN), self._admit, turn)
+        timer = loop.call_later(max(patience, PATIENCE_MIN), lambda: None if turn.done() else turn.set_result(False))
         try:
-            await turn
+            return Start(self._leave, self._learn) if await turn else None
         except asyncio.CancelledError:
-            if not turn.cancelled():
+            if not turn.cancelled() and turn.result():
                 self._leave()
             raise
         finally:
             timer.cancel()
-        return Start(self._leave, self._learn)
 
     def _learn(self, is_in_time: bool) -> None:
         now = clock.now()
@@ -72,12 +74,10 @@ class Starts:
 
     def _let_in(self) -> None:
         while self._line and self._open < self._most:
-            self._admit(heapq.heappop(self._line)[2])
-
-    def _admit(self, turn: asyncio.Future[None]) -> None:
-        if not turn.done():
-            self._open += 1
-            turn.set_result(None)
+            turn = heapq.heappop(self._line)[2]
+            if not turn.done():
+                self._open += 1
+                turn.set_result(True)
 
 
 class Start:
