@@ -120,6 +120,7 @@ pub const REQUIRED: &[&str] = &[
     "S12 stamps",
     "S12 proposals",
     "S1 calls at vendors",
+    "S13 refusals of an operation",
     "S13 figures of windows",
     "S13 figures of shared accounts",
     "S13 answers read by nodes",

@@ -17,6 +17,9 @@ pub const WINDOW: &str = "window";
 /// The vendor whose preset reads the answers.
 pub const VENDOR: &str = "acme";
 
+/// The operation that a vendor refuses by itself.
+pub const REFUSED_OPERATION: &str = "audit";
+
 /// Workers of an account with a vendor.
 const WORKERS: u64 = 3;
 
@@ -41,6 +44,10 @@ pub enum Account {
     Strict,
     /// The vendor allows what is defined, to others as well, and says what is left.
     Shared,
+    /// The vendor has a token bucket, just as defined, and serves nobody else.
+    Bucket,
+    /// The vendor refuses every call of one operation for a while, and serves the others.
+    ByOperation,
 }
 
 /// One worker: what it asks for all the time, and how it behaves.
@@ -84,6 +91,8 @@ impl Fleet {
             2 | 3 => Account::Private,
             4 => Account::Strict,
             5 => Account::Shared,
+            6 => Account::Bucket,
+            7 => Account::ByOperation,
             _ => return None,
         };
         Some(Fleet { account, seed: random.seed() })
@@ -95,14 +104,23 @@ impl Fleet {
             return two_limits(number);
         }
         let Terms { window, tolerance, keys, .. } = self.terms();
+        let bucket = TokenBucket {
+            capacity: window.amount,
+            refill_amount: window.amount,
+            refill_period: window.period,
+        };
         let window = limit(WINDOW, LimitKind::SlidingWindow(window));
+        let limits = match self.account {
+            Account::Bucket => vec![limit("bucket", LimitKind::TokenBucket(bucket))],
+            _ => vec![window],
+        };
         let feedback = FeedbackRules { vendor: label(VENDOR), ..FeedbackRules::default() };
         Resource {
             keys,
             dispatch_tolerance: tolerance,
             settle_within: Span::from_secs(60),
             feedback: Box::new(feedback),
-            ..with_limits(number, vec![window])
+            ..with_limits(number, limits)
         }
     }
 
@@ -128,7 +146,9 @@ impl Fleet {
         // They pause for one and a half times as long on average.
         let pause_ms = WORKERS * period_ms * 100 / (load * window.amount * 3 / 2);
         let worker = |of: u64| {
-            let request = request(number, "read", &format!("crm/{of}"));
+            let is_refused = self.account == Account::ByOperation && of == 0;
+            let request =
+                request(number, if is_refused { REFUSED_OPERATION } else { "read" }, &format!("crm/{of}"));
             let job = Job { request, max_wait, calls_vendor: true };
             Worker { job, temper: ClientBehaviour::diligent(pause_ms, takes.0 / 1_000_000) }
         };
@@ -142,6 +162,8 @@ impl Fleet {
         match self.account {
             Account::TwoLimits => None,
             Account::Private => Some(vendor.that_says_what_is_left()),
+            Account::Bucket => Some(vendor.with_a_bucket()),
+            Account::ByOperation => Some(vendor),
             Account::Strict => {
                 let strict = Vendor::new(amount / 2, period);
                 Some(if says_when { strict.that_says_when() } else { strict })
@@ -187,6 +209,11 @@ impl Fleet {
 }
 
 impl Job {
+    /// What its calls are for.
+    pub fn operation(&self) -> &Label {
+        &self.request.operation
+    }
+
     /// The next request, under this id.
     pub fn request(&self, id: Option<RequestId>) -> Acquire {
         Acquire { request_id: id, ..self.request.clone() }
@@ -221,7 +248,14 @@ mod tests {
     #[test]
     fn every_account_is_drawn_and_its_definitions_are_valid() {
         let fleets: Vec<_> = (0..500).filter_map(Fleet::draw).collect();
-        for account in [Account::TwoLimits, Account::Private, Account::Strict, Account::Shared] {
+        for account in [
+            Account::TwoLimits,
+            Account::Private,
+            Account::Strict,
+            Account::Shared,
+            Account::Bucket,
+            Account::ByOperation,
+        ] {
             assert!(fleets.iter().any(|fleet| fleet.account == account), "{account:?}");
         }
         for fleet in fleets {

@@ -36,6 +36,24 @@ impl SeededBug {
 /// All of them.
 pub const SEEDED_BUGS: &[SeededBug] = &[
     SeededBug {
+        name: "no-room-for-late-calls",
+        what: "A token bucket keeps nothing back for calls that arrive late.",
+        checks: &["vendors"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "refusal-holds-all",
+        what: "The refusal of one operation holds all calls.",
+        checks: &["scopes"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "refusal-holds-nobody",
+        what: "The refusal of one operation is forgotten.",
+        checks: &["scopes"],
+        seed: 1,
+    },
+    SeededBug {
         name: "rules-without-the-log",
         what: "A node applies entries by the latest rules that it knows, not by those that the entry names.",
         checks: &["S8"],

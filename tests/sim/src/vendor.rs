@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use tollgate_limiter::{PermitId, Span};
 use tollgate_replica::call::{Call, Query};
 
-use super::{calls::Asker, client::Reading, history, world::World};
+use super::{calls::Asker, client::Reading, fleet::REFUSED_OPERATION, history, world::World};
 
 /// A vendor, as one account sees it.
 #[derive(Clone, Debug)]
@@ -19,6 +19,8 @@ pub struct Vendor {
     says_what_is_left: bool,
     says_when: bool,
     served: VecDeque<Span>,
+    /// Where it has a token bucket in place of a window: when that is full again.
+    full_at: Option<Span>,
 }
 
 /// What a vendor answers to a call.
@@ -30,7 +32,13 @@ pub struct Said {
     pub left: Option<u64>,
     /// When to ask again.
     pub wait: Option<Span>,
+    /// The refusal concerns only the operation of the call.
+    pub of_operation: bool,
 }
+
+/// The answer to every call of [`REFUSED_OPERATION`].
+const OPERATION_REFUSED: Said =
+    Said { is_served: false, left: None, wait: Some(Span::from_secs(3)), of_operation: true };
 
 impl Vendor {
     /// One that serves so many calls in any period.
@@ -43,7 +51,13 @@ impl Vendor {
             says_what_is_left: false,
             says_when: false,
             served: VecDeque::new(),
+            full_at: None,
         }
+    }
+
+    /// The same with a token bucket, which holds the amount and is refilled with it in a period.
+    pub fn with_a_bucket(self) -> Vendor {
+        Vendor { full_at: Some(Span::ZERO), ..self }
     }
 
     /// The same, with headers that say what is left.
@@ -74,10 +88,19 @@ impl Vendor {
             is_served,
             left: self.says_what_is_left.then(|| self.amount - self.served.len() as u64),
             wait: frees_in.filter(|_| !is_served && self.says_when),
+            of_operation: false,
         }
     }
 
     fn serve(&mut self, now: Span) -> bool {
+        if let Some(full_at) = &mut self.full_at {
+            let after_this = (*full_at).max(now) + Span(self.period.0 / self.amount);
+            let has_room = after_this <= now + self.period;
+            if has_room {
+                *full_at = after_this;
+            }
+            return has_room;
+        }
         while self.served.front().is_some_and(|then| *then + self.period <= now) {
             self.served.pop_front();
         }
@@ -98,7 +121,10 @@ impl World {
 
     /// A worker calls the vendor, which answers.
     pub(super) fn call_vendor(&mut self, at: usize, permit: PermitId) {
-        let Some(said) = self.vendor.as_mut().map(|vendor| vendor.call(self.now)) else { return };
+        let Some(vendor) = &mut self.vendor else { return };
+        let is_refused =
+            self.clients[at].job().is_some_and(|job| job.operation().as_str() == REFUSED_OPERATION);
+        let said = if is_refused { OPERATION_REFUSED } else { vendor.call(self.now) };
         self.trace
             .tell(self.now, || format!("client {} calls the vendor, permit {}: {said:?}", at + 1, permit.0));
         self.coverage.hit(if said.is_served { "vendor served a call" } else { "vendor refused a call" });
@@ -128,6 +154,13 @@ mod tests {
         let refused = |wait| (false, Some(0), Some(Span(wait)));
         let served = |left| (true, Some(left), None);
         assert_eq!(left, [served(1), served(0), refused(6), served(0), refused(1), served(0)]);
+    }
+
+    #[test]
+    fn a_bucket_takes_a_burst_and_then_what_is_refilled() {
+        let mut vendor = Vendor::new(2, Span(10)).with_a_bucket();
+        let served = [0, 0, 4, 5, 9, 40, 40, 40].map(|at| vendor.call(Span(at)).is_served);
+        assert_eq!(served, [true, true, false, true, false, true, true, false]);
     }
 
     #[test]

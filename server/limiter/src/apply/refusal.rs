@@ -39,7 +39,7 @@ pub(super) fn concerned(state: &ResourceState, call: &Call, answer: &VendorAnswe
             CallLabel::Subject => calls.subject = call.caller.subject.clone(),
         }
     }
-    calls.is_narrow().then_some(calls)
+    (calls.is_narrow() && !crate::seeded_bug!("refusal-holds-all")).then_some(calls)
 }
 
 /// Lets the calls wait that the refusal concerns. Returns whether that is remembered.
@@ -52,7 +52,8 @@ pub(super) fn hold(
 ) -> bool {
     let definition = state.definition.clone();
     let rates = Rates { rules: &definition.feedback, by_limits: full_rate(&definition.limits, calls) };
-    state.refused.refused(calls, rates, (call.permit, wait, &answer.reason), (newest, now.cluster))
+    crate::seeded_bug!("refusal-holds-nobody")
+        || state.refused.refused(calls, rates, (call.permit, wait, &answer.reason), (newest, now.cluster))
 }
 
 /// The labels by which all of the limits select calls; none without a limit.

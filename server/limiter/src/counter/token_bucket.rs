@@ -72,7 +72,9 @@ impl Rules<'_> {
 impl TokenBucketCounter {
     /// From now on, calls count wherever they may arrive.
     pub(super) fn expect_late_calls(&mut self) {
-        self.refilled.get_or_insert(0);
+        if !crate::seeded_bug!("no-room-for-late-calls") {
+            self.refilled.get_or_insert(0);
+        }
     }
 
     /// What is missing from the capacity and what is kept back, as long as nothing but time passes.

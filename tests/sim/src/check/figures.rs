@@ -2,7 +2,7 @@
 //! takes any of it away. But if others use the account, too, what is offered is what the vendor has left: one strange figure may be doubted,
 //! and not a second one in a row.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{
     ClusterTime, Command, CommandOutcome, Label, LimitKind, LimitName, PermitId, Release, Resource,
@@ -11,6 +11,7 @@ use tollgate_limiter::{
 
 use super::{
     Verdict,
+    late_calls::LateCalls,
     rates::settlements,
     replay::{Definitions, Step, steps},
 };
@@ -34,10 +35,10 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 }
 
 fn nothing_is_missing(history: &History, shared: Option<&ResourceName>, verdict: &mut Verdict) {
-    let settlements = settlements(history);
+    let (settlements, late) = (settlements(history), LateCalls::of(history));
     let mut definitions = Definitions::default();
     let mut changed = BTreeSet::<&ResourceName>::new();
-    let mut counters = BTreeMap::<Counter, VecDeque<(ClusterTime, u64)>>::new();
+    let mut counters = BTreeMap::<Counter, Vec<(ClusterTime, u64)>>::new();
     for step in steps(history) {
         changed.extend(changes(&step, &definitions));
         definitions.follow(&step);
@@ -52,10 +53,9 @@ fn nothing_is_missing(history: &History, shared: Option<&ResourceName>, verdict:
             let Some((value, reported)) = target.counter(limit).zip(reported) else { continue };
             let (now, counts_for) = (step.now.cluster, counts_for(window, resource.dispatch_tolerance));
             let granted = counters.entry((&resource.name, &limit.name, value)).or_default();
-            granted.push_back((now, settlements.greatest_weight(grant.permit, limit, target.weight(limit))));
-            while granted.front().is_some_and(|(at, _)| *at + counts_for <= now) {
-                granted.pop_front();
-            }
+            let weight = settlements.greatest_weight(grant.permit, limit, target.weight(limit));
+            granted.push((late.counts_from(grant.permit, now, counts_for), weight));
+            granted.retain(|(from, _)| now < *from + counts_for);
             verdict.saw("S13 figures of windows", 1);
             let used: u64 = granted.iter().map(|(_, weight)| weight).sum();
             let left = window.amount.cast_signed() - used.cast_signed();
@@ -91,6 +91,7 @@ struct Figure<'a> {
 /// Judged for a period from the first figure on: then nothing that was attributed to others has come back yet.
 fn use_by_others_is_believed(history: &History, resource: &ResourceName, verdict: &mut Verdict) {
     let mut definitions = Definitions::default();
+    let late = LateCalls::of(history);
     let mut granted = BTreeMap::<PermitId, (ClusterTime, u64)>::new();
     let (mut newest, mut first_at) = (PermitId(0), None);
     // The last figure, until a grant shows what became of it; and whether the one before it was not believed.
@@ -114,10 +115,11 @@ fn use_by_others_is_believed(history: &History, resource: &ResourceName, verdict
             let Some(available) = reported.map(|reported| reported.available) else { continue };
             verdict.saw("S13 figures of shared accounts", 1);
             let counts_for = counts_for(window, definition.dispatch_tolerance);
-            let has_come_back = |(at, _): &&(ClusterTime, u64)| {
-                *at + window.period <= now && *at + counts_for > figure.granted_at
+            let has_come_back = |(permit, (at, _)): &(&PermitId, &(ClusterTime, u64))| {
+                *at + window.period <= now
+                    && late.counts_from(**permit, *at, counts_for) + counts_for > figure.granted_at
             };
-            let came_back: u64 = granted.values().filter(has_come_back).map(|(_, weight)| weight).sum();
+            let came_back: u64 = granted.iter().filter(has_come_back).map(|(_, (_, weight))| weight).sum();
             let is_doubted = available > (figure.left + came_back).cast_signed() - weight.cast_signed();
             if let Some(before) = doubted.take().filter(|_| is_doubted) {
                 let what =
@@ -162,7 +164,7 @@ fn said(step: &Step) -> Option<(PermitId, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::{CommandResult, LimitUsage, ReportedLimit, VendorAnswer};
+    use tollgate_limiter::{CallOutcome, CommandResult, LimitUsage, ReportedLimit, VendorAnswer};
 
     use super::{super::story::*, *};
     use crate::fleet::window;
@@ -206,6 +208,19 @@ mod tests {
             let mut story = story(Account::Private);
             story.logged(0, acquire("a"), offering(1, 9));
             story.logged(last_ms, acquire("b"), offering(2, available));
+            if is_good { story.passes(check) } else { story.violates("S13", check) }
+        }
+    }
+
+    #[test]
+    fn a_slow_call_counts_from_its_end_only_after_a_permit_came_back_too_old() {
+        for (returned_ms, is_good) in [(900, true), (0, false)] {
+            let mut story = story(Account::Private);
+            story.logged(0, acquire("a"), offering(1, 9));
+            story.logged(0, acquire("b"), offering(2, 8));
+            story.logged(returned_ms, release_as(1, CallOutcome::NotSent, None), released());
+            story.logged(5_000, release(2), released());
+            story.logged(12_000, acquire("c"), offering(3, 8));
             if is_good { story.passes(check) } else { story.violates("S13", check) }
         }
     }

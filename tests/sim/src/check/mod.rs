@@ -22,6 +22,7 @@
 //! | [`figures`] | S13: what a vendor says is left takes nothing away but what others use | log |
 //! | [`readings`] | S13: what a vendor answers means the same at every node, and after the release | clients |
 //! | [`paces`] | S13: a refusal halves the rate of just then, however young the load is | both |
+//! | [`scopes`] | S13: a refusal of one operation holds that operation, and no other | both |
 //! | [`isolation`] | S11: tokens reach only what they cover, and learn nothing of the rest | both |
 //! | [`time`] | S12: cluster time never goes backwards, nor faster than real time | log |
 //! | [`reuse`] | L6: a crashed holder's slot can be had again in time; L3: nobody waits beside a free slot | both |
@@ -37,6 +38,7 @@ pub mod figures;
 pub mod holders;
 pub mod intervals;
 pub mod isolation;
+mod late_calls;
 pub mod linearizable;
 mod occupancy;
 pub mod order;
@@ -47,6 +49,7 @@ pub mod replay;
 pub mod request_ids;
 pub mod reuse;
 pub mod revival;
+pub mod scopes;
 pub mod slots;
 pub mod starvation;
 pub mod terms;
@@ -138,6 +141,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("figures", figures::check),
     ("readings", readings::check),
     ("paces", paces::check),
+    ("scopes", scopes::check),
     ("time", time::check),
     ("reuse", reuse::check),
     ("starvation", starvation::check),

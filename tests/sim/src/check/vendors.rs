@@ -6,7 +6,7 @@ use crate::{fleet::Account, history::History};
 
 /// See the module.
 pub fn check(history: &History, verdict: &mut Verdict) {
-    let Some((resource, Account::Private)) = &history.account else { return };
+    let Some((resource, Account::Private | Account::Bucket)) = &history.account else { return };
     verdict.saw("S1 calls at vendors", history.vendor_calls.len() as u64);
     for (position, _) in history.vendor_calls.iter().enumerate().filter(|(_, call)| !call.said.is_served) {
         let evidence = &history.vendor_calls[position.saturating_sub(30)..=position];
@@ -28,7 +28,7 @@ mod tests {
             let mut story = Story::of(slots(1));
             story.history.account = Some((slots(1).name, account));
             for is_served in [true, false] {
-                let said = Said { is_served, left: None, wait: None };
+                let said = Said { is_served, left: None, wait: None, of_operation: false };
                 story.history.vendor_calls.push(VendorCall { at: Span(1), permit: PermitId(1), said });
             }
             assert_eq!(story.put_to(check).is_good(), is_good);

@@ -184,6 +184,11 @@ impl Client {
         Client { job: Some(job), ..self }
     }
 
+    /// What it asks for all the time, if it belongs to a fleet.
+    pub fn job(&self) -> Option<&Job> {
+        self.job.as_ref()
+    }
+
     /// Its token, if it has one.
     pub fn bearer(&self) -> Option<&Bearer> {
         self.bearer.as_ref()

@@ -107,7 +107,8 @@ impl Client {
             permit: Some(permit),
             outcome,
             answer: understood(said, true),
-            operation: Label::default(),
+            // No resource without keys remembers released permits.
+            operation: if said.of_operation { acquire.operation } else { Label::default() },
             consumer: Label::default(),
             subject: Label::default(),
         });
@@ -120,5 +121,11 @@ impl Client {
 fn understood(said: Said, has_preset: bool) -> VendorAnswer {
     let figure = |remaining| ReportedLimit { limit: window(), amount: None, remaining: Some(remaining) };
     let limits = said.left.filter(|_| has_preset).map(figure).into_iter().collect();
-    VendorAnswer { wait: said.wait.map(|wait| wait.max(Pause::SHORTEST)), limits, ..VendorAnswer::default() }
+    let concerns = said.of_operation.then(|| vec![CallLabel::Operation]);
+    VendorAnswer {
+        concerns,
+        wait: said.wait.map(|wait| wait.max(Pause::SHORTEST)),
+        limits,
+        ..VendorAnswer::default()
+    }
 }

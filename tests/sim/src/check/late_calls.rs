@@ -1,0 +1,44 @@
+//! The calls that a window may count for longer than their tolerance: for a minute after a permit came back unused with more than half of
+//! its tolerance over, answered calls of that resource count from their end.
+
+use std::collections::BTreeMap;
+
+use tollgate_limiter::{ClusterTime, PermitId, Rules, Span};
+
+use super::replay::{Definitions, steps};
+use crate::history::History;
+
+/// For each such call, the moment at which a punctual call that counts just as long would have been granted.
+pub struct LateCalls(BTreeMap<PermitId, ClusterTime>);
+
+impl LateCalls {
+    pub fn of(history: &History) -> LateCalls {
+        let mut definitions = Definitions::default();
+        let (mut granted, mut late_until, mut calls) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        for step in steps(history) {
+            definitions.follow(&step);
+            let now = step.now.cluster;
+            if let Some((target, grant)) = step.fresh_grant() {
+                granted.insert(grant.permit, (target.resource, now));
+            }
+            let Some(permit) = step.ended().filter(|_| step.rules >= Rules(3)) else { continue };
+            let Some((name, granted_at)) = granted.remove(&permit) else { continue };
+            let Some(tolerance) = definitions.get(name).map(|resource| resource.dispatch_tolerance) else {
+                continue;
+            };
+            if step.was_not_sent() {
+                if now.since(granted_at).0 > tolerance.0 / 2 {
+                    late_until.insert(name, now + Span::from_secs(60));
+                }
+            } else if late_until.get(name).is_some_and(|until| now <= *until) {
+                calls.insert(permit, granted_at.max(now - tolerance));
+            }
+        }
+        LateCalls(calls)
+    }
+
+    /// From when the call of a permit counts at the latest, if it counts for so long.
+    pub fn counts_from(&self, permit: PermitId, granted_at: ClusterTime, counts_for: Span) -> ClusterTime {
+        self.0.get(&permit).copied().filter(|from| *from < granted_at + counts_for).unwrap_or(granted_at)
+    }
+}
