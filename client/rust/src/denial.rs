@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use tollgate_proto::v1;
+use tollgate_proto::v1::{self, CallScope};
 
 use crate::{
     condition::{CircuitStatus, PaceStatus},
@@ -37,7 +37,7 @@ pub struct Denial {
 pub enum DenialReason {
     /// One or more limits are exhausted.
     LimitExhausted,
-    /// The resource or the key is paused, by an operator or because the vendor wants it.
+    /// The resource, the key or [some calls](Denial::calls) are paused, by an operator or because the vendor wants it.
     Paused(Pause),
     /// The key that was asked for, or every key of the resource, is draining or disabled.
     KeyUnavailable,
@@ -67,6 +67,8 @@ pub enum DenialReason {
         key: String,
         /// How slowly, for how long, and because of what.
         pace: PaceStatus,
+        /// Only [these calls](Denial::calls) are paced; none: all of the key, the limit or the resource.
+        calls: Option<CallScope>,
     },
     /// One that only a newer server knows.
     Other,
@@ -82,6 +84,8 @@ pub struct Pause {
     pub left: Option<Duration>,
     /// Why, for people; may be empty.
     pub reason: String,
+    /// Only [these calls](Denial::calls) are paused; none: all of the key or the resource.
+    pub calls: Option<CallScope>,
 }
 
 /// One limit that had no room.
@@ -118,12 +122,14 @@ pub enum BudgetCause {
 
 impl From<v1::DeniedPermit> for Denial {
     fn from(denied: v1::DeniedPermit) -> Denial {
-        let reason = match denied.reason() {
+        let kind = denied.reason();
+        let calls = denied.calls.map(|calls| *calls);
+        let reason = match kind {
             v1::DenialReason::LimitExhausted => DenialReason::LimitExhausted,
             v1::DenialReason::Paused => {
                 let pause = denied.pause.unwrap_or_default();
                 let left = pause.left.map(from_wire);
-                DenialReason::Paused(Pause { key: denied.paused_key, left, reason: pause.reason })
+                DenialReason::Paused(Pause { key: denied.paused_key, left, reason: pause.reason, calls })
             }
             v1::DenialReason::KeyUnavailable => DenialReason::KeyUnavailable,
             v1::DenialReason::BudgetExhausted => DenialReason::BudgetExhausted { budget: denied.budget },
@@ -135,7 +141,7 @@ impl From<v1::DeniedPermit> for Denial {
             }
             v1::DenialReason::Paced => {
                 let pace = PaceStatus::from(denied.pace.map(|pace| *pace).unwrap_or_default());
-                DenialReason::Paced { key: denied.paused_key, pace }
+                DenialReason::Paced { key: denied.paused_key, pace, calls }
             }
             v1::DenialReason::Unspecified => DenialReason::Other,
         };
@@ -171,6 +177,15 @@ impl From<v1::ExhaustedLimit> for Exhausted {
 }
 
 impl Denial {
+    /// The calls that are paused or paced, if the vendor refused only some: those with all of these labels, where an empty label
+    /// stands for any. The refusal does not hold other calls of the resource.
+    pub fn calls(&self) -> Option<&CallScope> {
+        match &self.reason {
+            DenialReason::Paused(Pause { calls, .. }) | DenialReason::Paced { calls, .. } => calls.as_ref(),
+            _ => None,
+        }
+    }
+
     /// How a budget stands in the way at the limit that binds.
     pub fn budget_cause(&self) -> Option<BudgetCause> {
         self.exhausted.iter().find(|exhausted| exhausted.limit == self.limit)?.budget_cause
@@ -200,6 +215,9 @@ impl fmt::Display for Denial {
             DenialReason::CircuitOpen { key, circuit } => {
                 write!(f, "denied: the circuit{} is {circuit}", OfKey(key))?;
             }
+            DenialReason::Paced { calls: Some(calls), .. } => {
+                write!(f, "denied: calls with {} are paced", labels(calls))?;
+            }
             DenialReason::Paced { key, .. } => {
                 write!(f, "denied: calls{}{} are paced", OfKey(key), OfLimit(&self.limit))?;
             }
@@ -216,6 +234,8 @@ impl fmt::Display for Denial {
 impl fmt::Display for Pause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.key.as_str() {
+            // The server's reason names the calls.
+            key if self.calls.is_some() => write!(f, "some calls{} are paused", OfKey(key))?,
             "" => f.write_str("the resource is paused")?,
             key => write!(f, "key {key:?} is paused")?,
         }
@@ -224,6 +244,13 @@ impl fmt::Display for Pause {
             reason => write!(f, " ({reason})"),
         }
     }
+}
+
+/// Such as `operation "get" and subject "jane"`.
+fn labels(CallScope { key, operation, consumer, subject }: &CallScope) -> String {
+    let labels = [("operation", operation), ("consumer", consumer), ("subject", subject), ("key", key)];
+    let labels = labels.iter().filter(|(_, label)| !label.is_empty());
+    labels.map(|(name, label)| format!("{name} {label:?}")).collect::<Vec<_>>().join(" and ")
 }
 
 /// Nothing where no limit is named.

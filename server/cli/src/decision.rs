@@ -4,7 +4,10 @@ use std::{fmt::Write, time::Duration};
 
 use serde_json::Value;
 use tollgate_client::{BudgetCause, Denial, DenialReason, Exhausted, Permit, v1::GrantedPermit};
-use tollgate_presentation::json::{self, budget_cause};
+use tollgate_presentation::{
+    json::{self, budget_cause},
+    text::labels,
+};
 
 use super::{
     duration,
@@ -131,6 +134,9 @@ fn reason_text(denial: &Denial) -> String {
         DenialReason::CircuitOpen { key, circuit, .. } => {
             format!("denied: the circuit{} is {circuit}", of_key(key))
         }
+        DenialReason::Paced { calls: Some(calls), .. } => {
+            format!("denied: calls with {} are paced", labels(calls))
+        }
         DenialReason::Paced { .. } if !denial.limit.is_empty() => {
             format!("denied: calls of {} are paced", denial.limit)
         }
@@ -149,5 +155,19 @@ fn budget_text(denial: &Denial, budget: &str) -> String {
         Some(BudgetCause::Schedule) => format!("denied: budget {budget} is closed at this hour"),
         Some(BudgetCause::Ceiling) => format!("denied: budget {budget} has had its share of {limit}"),
         _ => format!("denied: what is left of {limit} is kept for other budgets"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tollgate_client::v1;
+
+    use super::*;
+
+    #[test]
+    fn a_pace_of_some_calls_names_them() {
+        let calls = Some(Box::new(v1::CallScope { subject: "jane".to_owned(), ..Default::default() }));
+        let denied = v1::DeniedPermit { reason: v1::DenialReason::Paced.into(), calls, ..Default::default() };
+        assert_eq!(reason_text(&denied.into()), "denied: calls with subject `jane` are paced");
     }
 }

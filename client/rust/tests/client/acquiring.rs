@@ -72,6 +72,29 @@ async fn a_denial_names_the_pause() {
     );
 }
 
+#[test]
+fn a_denial_says_when_only_some_calls_are_held() {
+    let (paused, paced) = (v1::DenialReason::Paused, v1::DenialReason::Paced);
+    for (reason, key, text) in [
+        (paused, "", "some calls are paused (429, for operation get)"),
+        (paused, "blue", "some calls of key \"blue\" are paused (429, for operation get)"),
+        (paced, "", "calls with operation \"get\" are paced"),
+        (paced, "blue", "calls with operation \"get\" and key \"blue\" are paced"),
+    ] {
+        let calls = v1::CallScope { key: key.to_owned(), operation: "get".to_owned(), ..Default::default() };
+        let denial = tollgate_client::Denial::from(v1::DeniedPermit {
+            reason: reason.into(),
+            pause: Some(v1::Pause { left: None, reason: "429, for operation get".to_owned() }),
+            paused_key: key.to_owned(),
+            calls: Some(Box::new(calls.clone())),
+            retry_after: Some(wire(Duration::from_secs(7))),
+            ..Default::default()
+        });
+        assert_eq!(denial.calls(), Some(&calls));
+        assert_eq!(denial.to_string(), format!("denied: {text}: ask again in 7s"));
+    }
+}
+
 #[tokio::test]
 async fn a_denial_tells_of_the_circuit_and_of_the_pace() {
     let node = Node::start().await;

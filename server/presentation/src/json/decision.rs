@@ -3,7 +3,9 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use tollgate_client::{BudgetCause, Denial, DenialReason, Pause};
-use tollgate_definitions::json::{circuit as circuit_json, pace as pace_json, seconds, wire_seconds};
+use tollgate_definitions::json::{
+    call_scope, circuit as circuit_json, pace as pace_json, seconds, wire_seconds,
+};
 use tollgate_proto::v1::{GrantedPermit, SharedResult};
 
 /// A permit.
@@ -81,6 +83,7 @@ pub fn denied(denial: &Denial) -> Value {
         "limit": denial.limit,
         "pause": pause.map(pause_json),
         "key": key,
+        "calls": denial.calls().map(call_scope),
         "circuit": circuit,
         "pace": pace,
         "budget": budget,

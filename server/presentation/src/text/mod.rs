@@ -1,6 +1,8 @@
-//! Numbers and durations as people read them, on the command line and in the dashboard.
+//! Numbers, durations and labels as people read them, on the command line and in the dashboard.
 
 pub mod duration;
+
+use tollgate_proto::v1::CallScope;
 
 /// A number with its thousands apart: `100,000`.
 pub fn thousands(number: impl Into<i128>) -> String {
@@ -14,6 +16,13 @@ pub fn thousands(number: impl Into<i128>) -> String {
         text.push(digit);
     }
     if number < 0 { format!("-{text}") } else { text }
+}
+
+/// The labels that select some calls, such as ``operation `search` and subject `jane` ``.
+pub fn labels(CallScope { key, operation, consumer, subject }: &CallScope) -> String {
+    let labels = [("operation", operation), ("consumer", consumer), ("subject", subject), ("key", key)];
+    let labels = labels.iter().filter(|(_, label)| !label.is_empty());
+    labels.map(|(name, label)| format!("{name} `{label}`")).collect::<Vec<_>>().join(" and ")
 }
 
 #[cfg(test)]

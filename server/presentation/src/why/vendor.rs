@@ -1,12 +1,12 @@
 //! Pauses, keys that are out of use, circuits and paces, and calls that the vendor refused.
 
 use tollgate_proto::v1::{
-    CallScope, Circuit, CircuitState, GetResourceUsageResponse, KeyState, Outcome, Pace, PaceCause, Pause,
-    RefusedCalls, Resource, VendorCondition,
+    Circuit, CircuitState, GetResourceUsageResponse, KeyState, Outcome, Pace, PaceCause, Pause, RefusedCalls,
+    Resource, VendorCondition,
 };
 
 use super::{Obstacle, State, list};
-use crate::text::{duration, thousands};
+use crate::text::{duration, labels, thousands};
 
 pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     let Some(resource) = &usage.resource else { return Vec::new() };
@@ -159,7 +159,7 @@ fn with_key(key: &str) -> String {
 /// Calls that wait because the vendor refused others like them, those that wait longest first.
 fn refused(refused: &[RefusedCalls]) -> Option<Obstacle> {
     let each = |refused: &RefusedCalls| {
-        let calls = calls(refused.calls.as_ref()?);
+        let calls = format!("those with {}", labels(refused.calls.as_ref()?));
         Some(match (&refused.pause, &refused.pace) {
             (Some(pause), _) => format!("{calls} for another {}", duration::wire(pause.left)),
             (None, Some(pace)) => format!("{calls} ({})", rates(pace)),
@@ -171,17 +171,4 @@ fn refused(refused: &[RefusedCalls]) -> Option<Obstacle> {
         format!("Some calls wait, since the vendor refused others like them: {}. Others go on.", list(&each))
     };
     (!each.is_empty()).then(|| limited(sentence()))
-}
-
-/// Such as `operation `search` of subject `jane``.
-fn calls(calls: &CallScope) -> String {
-    let labels = [
-        ("operation", &calls.operation),
-        ("consumer", &calls.consumer),
-        ("subject", &calls.subject),
-        ("key", &calls.key),
-    ];
-    let labels = labels.iter().filter(|(_, label)| !label.is_empty());
-    let labels: Vec<_> = labels.map(|(name, label)| format!("{name} `{label}`")).collect();
-    format!("those with {}", labels.join(" and "))
 }

@@ -108,6 +108,16 @@ fn answers_may_lack_what_messages_lack() {
 }
 
 #[test]
+fn a_denial_may_name_the_calls_that_are_held() {
+    let document = openapi(Presets::embedded());
+    let refused =
+        &document["paths"]["/v1/permits"]["post"]["responses"]["429"]["content"]["application/json"];
+    let calls = &refused["schema"]["anyOf"][0]["properties"]["calls"];
+    assert_eq!(calls["type"], serde_json::json!(["null", "object"]), "{refused}");
+    assert_eq!(calls["required"], serde_json::json!(["consumer", "key", "operation", "subject"]));
+}
+
+#[test]
 fn what_may_be_empty_is_stated_so() {
     let document = openapi(Presets::embedded());
     let parameters = document["paths"]
