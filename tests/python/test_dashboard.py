@@ -4,7 +4,7 @@ import pytest
 from tollgate.v1 import permit_pb2, resource_pb2
 
 import browser
-from conftest import slots
+from conftest import daily, slots
 
 pytestmark = pytest.mark.skipif(browser.NAME is None, reason="chromium is missing: the dashboard is not tried")
 
@@ -28,6 +28,19 @@ def test_held_slots_are_explained(cluster, create, page):
     text = page.until("document.querySelector('table') && document.body.innerText")
     assert permit in text and MARKUP in text
     assert page.evaluate("document.querySelectorAll('main img').length") == 0
+
+
+def test_calls_that_the_vendor_refused_are_listed(cluster, create, page):
+    limit = daily(100)
+    limit.operations.extend(["search", "get"])
+    name = create(limit)
+    permits = cluster.leader().permits
+    permit = permits.AcquirePermit(permit_pb2.AcquirePermitRequest(resource=name, operation="search"), timeout=30).granted
+    refusal = permit_pb2.VendorFeedback(status=429, headers={"Retry-After": "1800"})
+    permits.ReleasePermit(permit_pb2.ReleasePermitRequest(permit_id=permit.permit_id, feedback=refusal), timeout=30)
+    page.open(f"http://{cluster.leader().client}/#/resource/{name.replace('/', '%2F')}")
+    text = page.until("document.querySelector('[data-key=vendor]')?.innerText")
+    assert "calls with operation search: paused for" in text and "as usual" not in text
 
 
 def test_a_resource_is_paused_by_keyboard_after_a_question(cluster, create, page):

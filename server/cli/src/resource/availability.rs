@@ -130,7 +130,7 @@ fn resumed_text(resource: &Resource) -> String {
     format!("{name}\n  {}", lines.join("\n  "))
 }
 
-fn pause_text(pause: &Pause) -> String {
+pub(super) fn pause_text(pause: &Pause) -> String {
     let lasts = match pause.left {
         Some(_) => format!("paused for {}", duration::wire(pause.left)),
         None => "paused until it is resumed".to_owned(),

@@ -1,13 +1,18 @@
-//! The condition of a vendor as text for people: circuits, paces and tightened limits.
+//! The condition of a vendor as text for people: circuits, paces, refused calls and tightened limits.
 
 use tollgate_client::{
     CircuitState, CircuitStatus, Outcome, PaceCause, PaceStatus,
-    v1::{Resource, TightenedLimit},
+    v1::{RefusedCalls, Resource, TightenedLimit},
+};
+use tollgate_presentation::text::labels;
+
+use super::{
+    super::{duration, table::thousands},
+    availability::pause_text,
 };
 
-use super::super::{duration, table::thousands};
-
-/// One line for each circuit, each pace, and each limit that the vendor reports to differ from its definition.
+/// One line for each circuit, each pace, each group of refused calls, and each limit that the vendor reports to differ from its
+/// definition.
 pub fn lines(resource: &Resource) -> impl Iterator<Item = String> {
     let tightened = resource.tightened.iter().map(tightened_text);
     let conditions = resource.conditions.iter().flat_map(|condition| {
@@ -16,7 +21,13 @@ pub fn lines(resource: &Resource) -> impl Iterator<Item = String> {
         let pace = condition.pace.map(|status| pace_text(&status.into()));
         circuit.into_iter().chain(pace).map(move |text| format!("{of}{text}"))
     });
-    conditions.chain(tightened)
+    conditions.chain(resource.refused_calls.iter().filter_map(refused_text)).chain(tightened)
+}
+
+fn refused_text(refused: &RefusedCalls) -> Option<String> {
+    let paced = || refused.pace.map(|pace| pace_text(&pace.into()));
+    let held = refused.pause.as_ref().map(pause_text).or_else(paced)?;
+    Some(format!("calls with {}: {held}", labels(refused.calls.as_ref()?)))
 }
 
 pub fn circuit_text(circuit: &CircuitStatus) -> String {
@@ -165,6 +176,20 @@ mod tests {
         ] {
             assert_eq!(circuit_text(&circuit.into()), text);
         }
+    }
+
+    #[test]
+    fn refused_calls_that_are_paced_have_a_line() {
+        let calls = Some(v1::CallScope { subject: "jane".into(), ..Default::default() });
+        let pace = v1::Pace {
+            micros_per_second: 500_000,
+            full_micros_per_second: 5_000_000,
+            full_in: seconds(9),
+            ..Default::default()
+        };
+        let refused_calls = vec![RefusedCalls { calls, pause: None, pace: Some(pace) }];
+        let lines: Vec<_> = lines(&Resource { refused_calls, ..Resource::default() }).collect();
+        assert_eq!(lines, ["calls with subject `jane`: paced at 0.5 of 5.0 a second for 9s"]);
     }
 
     #[test]

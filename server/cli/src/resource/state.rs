@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tollgate_client::{
     CircuitState,
-    v1::{KeyState, Resource, VendorCondition},
+    v1::{KeyState, Pace, Resource, VendorCondition},
 };
 
 use super::super::duration;
@@ -17,7 +17,9 @@ pub enum Grade {
     Disabled,
     CircuitHalfOpen,
     Draining,
+    CallsPaused,
     Paced,
+    CallsPaced,
     Tightened,
     Fine,
 }
@@ -40,7 +42,9 @@ pub fn state(resource: &Resource) -> (Grade, String) {
             text(resource, "circuit half-open", circuits(resource, CircuitState::HalfOpen)),
         ),
         (Grade::Draining, text(resource, "draining", keys_that_are(resource, KeyState::Draining))),
+        (Grade::CallsPaused, calls_paused(resource)),
         (Grade::Paced, paced(resource)),
+        (Grade::CallsPaced, calls_paced(resource)),
         (Grade::Tightened, is_tightened(resource).then(|| "tightened".to_owned())),
     ];
     let conditions: Vec<_> =
@@ -87,20 +91,32 @@ fn keys_that_are(resource: &Resource, state: KeyState) -> impl Iterator<Item = A
 
 /// With the share of the full rate that is granted: of the resource, or of the slowest key.
 fn paced(resource: &Resource) -> Option<String> {
-    let percent = |of: &VendorCondition| {
-        let pace = of.pace.as_ref()?;
-        let full = u128::from(pace.full_micros_per_second.max(1));
-        Some((of.key.as_str().to_owned(), u128::from(pace.micros_per_second) * 100 / full))
-    };
-    let paces: Vec<_> = resource.conditions.iter().filter_map(percent).collect();
+    let of_key = |of: &VendorCondition| Some((of.key.clone(), percent(of.pace.as_ref()?)));
+    let paces: Vec<_> = resource.conditions.iter().filter_map(of_key).collect();
     let whole = paces.iter().find(|(key, _)| key.is_empty());
     let slowest = whole.or_else(|| paces.iter().min_by_key(|(_, percent)| *percent))?.1;
     text(resource, &format!("paced {slowest} %"), paces.iter().map(|(key, _)| (key.as_str(), None)))
 }
 
+/// Calls that the vendor refused, with the longest wait among them.
+fn calls_paused(resource: &Resource) -> Option<String> {
+    let lefts = resource.refused_calls.iter().filter_map(|refused| refused.pause.as_ref()?.left);
+    Some(format!("some calls paused {}", duration::human(lefts.map(duration::from_wire).max()?)))
+}
+
+/// Calls that the vendor refused, with the slowest pace among them.
+fn calls_paced(resource: &Resource) -> Option<String> {
+    let paces = resource.refused_calls.iter().filter_map(|refused| refused.pace.as_ref());
+    Some(format!("some calls paced {} %", paces.map(percent).min()?))
+}
+
+fn percent(pace: &Pace) -> u128 {
+    u128::from(pace.micros_per_second) * 100 / u128::from(pace.full_micros_per_second.max(1))
+}
+
 #[cfg(test)]
 mod tests {
-    use tollgate_client::v1::{Circuit, KeyStatus, Pace, Pause, TightenedLimit};
+    use tollgate_client::v1::{Circuit, KeyStatus, Pause, RefusedCalls, TightenedLimit};
 
     use super::*;
 
@@ -166,6 +182,18 @@ mod tests {
         let text = "paused (2 of 5 keys), disabled (1 of 5 keys), circuit half-open (1 of 5 keys), \
                     draining (1 of 5 keys)";
         is(&resource, Grade::Paused, text);
+    }
+
+    #[test]
+    fn refused_calls_are_less_bad_than_a_pause_of_all() {
+        let waits = |seconds| RefusedCalls { pause: pause(seconds), ..Default::default() };
+        let slow = |micros| RefusedCalls { pace: paced("", micros).pace, ..Default::default() };
+        let mut resource = Resource { refused_calls: vec![slow(500), slow(120)], ..Default::default() };
+        is(&resource, Grade::CallsPaced, "some calls paced 12 %");
+        resource.refused_calls = vec![waits(1_800), waits(60), slow(500)];
+        is(&resource, Grade::CallsPaused, "some calls paused 30m, some calls paced 50 %");
+        resource.pause = pause(60);
+        is(&resource, Grade::Paused, "paused 1m, some calls paused 30m, some calls paced 50 %");
     }
 
     #[test]

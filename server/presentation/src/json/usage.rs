@@ -13,11 +13,13 @@ pub fn usage(name: &str, usage: &GetResourceUsageResponse) -> Value {
     let keys = resource.into_iter().flat_map(|resource| &resource.key_statuses);
     let conditions = resource.into_iter().flat_map(|resource| &resource.conditions);
     let tightened = resource.into_iter().flat_map(|resource| &resource.tightened);
+    let refused = resource.into_iter().flat_map(|resource| &resource.refused_calls);
     let mut value = json!({
         "name": name,
         "pause": resource.and_then(|resource| resource.pause.as_ref()).map(definition::pause),
         "key_statuses": keys.map(definition::key_status).collect::<Vec<_>>(),
         "conditions": conditions.map(definition::condition).collect::<Vec<_>>(),
+        "refused_calls": refused.map(definition::refused_calls).collect::<Vec<_>>(),
         "tightened": tightened.map(definition::tightened).collect::<Vec<_>>(),
         "limits": usage.limits.iter().map(limit_json).collect::<Vec<_>>(),
         "held": usage.held.iter().map(held_json).collect::<Vec<_>>(),

@@ -120,14 +120,15 @@ function budgets(all) {
   return table("Budgets", ["Budget", "State", "Limit", "Used", "Reserve left"], rows);
 }
 
-/** Circuits, paces, and what the vendor said last about its limits. */
-function vendor({ conditions, tightened }) {
+/** Circuits, paces, refused calls, and what the vendor said last about its limits. */
+function vendor({ conditions, refused_calls: refused, tightened }) {
   const of = (key) => (key ? `${key}: ` : "");
   const facts = [
     ...conditions.flatMap(({ key, circuit, pace }) => [
       circuit && `${of(key)}circuit ${circuit.state.replaceAll("_", "-")}, ${number(circuit.failures)} of the last ${number(circuit.calls)} calls failed`,
-      pace && `${of(key)}paced at ${pace.per_second.toFixed(1)} of ${pace.full_per_second.toFixed(1)} a second for ${time(pace.full_in_seconds)}`,
+      pace && `${of(key)}${paced(pace)}`,
     ]),
+    ...refused.map(({ calls, pause, pace }) => `calls with ${labels(calls)}: ${pause ? paused(pause) : paced(pace)}`),
     ...tightened.map((limit) => {
       const told = limit.told ? `the vendor said ${number(limit.told)}, ${time(limit.told_ago_seconds)} ago; ` : "";
       return `${limit.limit}: ${told}${number(limit.amount)} of ${number(limit.defined)} in force`;
@@ -135,6 +136,19 @@ function vendor({ conditions, tightened }) {
   ].filter(Boolean);
   const items = facts.length ? facts : ["Its answers are as usual: no circuit is open, and nothing is paced."];
   return el("section", { key: "vendor" }, el("h2", {}, "Vendor"), el("ul", { class: "facts" }, items.map((fact) => el("li", {}, fact))));
+}
+
+function paused({ left_seconds: left, reason }) {
+  return `paused for ${time(left)}${reason && ` (${reason})`}`;
+}
+
+function paced(pace) {
+  return `paced at ${pace.per_second.toFixed(1)} of ${pace.full_per_second.toFixed(1)} a second for ${time(pace.full_in_seconds)}`;
+}
+
+function labels(calls) {
+  const names = ["operation", "consumer", "subject", "key"].filter((name) => calls[name]);
+  return names.map((name) => `${name} ${calls[name]}`).join(" and ");
 }
 
 function keys(name, { keys: all, key_statuses: statuses }) {
