@@ -1,5 +1,5 @@
-//! The gauges that are read from the state: limits, keys that are stopped or paced, the queue. They are made of one copy of the
-//! figures whenever somebody reads the metrics, in the reader's thread, and nothing is kept in between.
+//! The gauges that are read from the state: limits, keys that are stopped or paced, refused calls, the queue. They are made of one
+//! copy of the figures whenever somebody reads the metrics, in the reader's thread, and nothing is kept in between.
 //!
 //! Those of the state are the same on each node; requests wait only on the leader.
 
@@ -55,7 +55,9 @@ impl Collector for Gauges {
 
 fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting }: Figures) -> fmt::Result {
     let (mut limits, mut stopped, mut paced) = (Fullest::default(), Vec::new(), Vec::new());
+    let mut refused = Vec::new();
     for of in resources.figures() {
+        refused.extend(of.refused_wait.map(|wait| (of.name.clone(), wait)));
         for (limit, period) in of.limits {
             for figures in limit.counters {
                 let (resource, limit) = (of.name.clone(), limit.limit.clone());
@@ -88,7 +90,17 @@ fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting }: Figur
         None,
         paces,
     )?;
+    encode_refused(encoder, refused)?;
     encode_queue(encoder, waiting)
+}
+
+fn encode_refused(encoder: &mut DescriptorEncoder, mut refused: Vec<(ResourceName, Span)>) -> fmt::Result {
+    refused.sort_by_key(|(_, wait)| std::cmp::Reverse(*wait));
+    let waits = refused.iter().take(SERIES_MAX);
+    let waits = waits.map(|(resource, wait)| ([("resource", text(resource))], seconds(*wait)));
+    let help =
+        "The longest wait of calls that the vendor refused while others go on; 0 while they are only paced";
+    gauge(encoder, "refused_calls_wait", help, Some(&Unit::Seconds), waits)
 }
 
 fn encode_queue(

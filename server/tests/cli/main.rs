@@ -20,6 +20,7 @@ mod plans;
 mod ports;
 mod presets;
 mod refusals;
+mod refused_calls;
 mod resources;
 mod traces;
 mod vendors;

@@ -24,13 +24,15 @@ operations = ["search"]
 "#;
 
 /// All nodes' metrics, one after the other.
-fn scrape(cluster: &Cluster) -> String {
+pub fn scrape(cluster: &Cluster) -> String {
     cluster.http_addresses().iter().map(|address| get(address)).collect()
 }
 
 fn get(address: &str) -> String {
     let mut connection = TcpStream::connect(address).unwrap();
-    write!(connection, "GET /metrics HTTP/1.1\r\nHost: tollgate\r\nConnection: close\r\n\r\n").unwrap();
+    // Prometheus uses whatever name its discovery finds, also one that the node does not know.
+    write!(connection, "GET /metrics HTTP/1.1\r\nHost: node.acme.example\r\nConnection: close\r\n\r\n")
+        .unwrap();
     let mut text = String::new();
     connection.read_to_string(&mut text).unwrap();
     assert!(text.starts_with("HTTP/1.1 200"), "{text}");
@@ -38,7 +40,7 @@ fn get(address: &str) -> String {
 }
 
 /// The values of one series, of each node that has it.
-fn values(text: &str, series: &str) -> Vec<f64> {
+pub fn values(text: &str, series: &str) -> Vec<f64> {
     let values = text.lines().filter_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     values.map(|value| value.parse().unwrap()).collect()
 }

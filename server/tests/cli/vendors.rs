@@ -22,7 +22,7 @@ refill_period = "1s"
 
 impl Cluster {
     /// Does something with a client of it.
-    fn with_client<T>(&self, work: impl AsyncFnOnce(Client) -> T) -> T {
+    pub fn with_client<T>(&self, work: impl AsyncFnOnce(Client) -> T) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let nodes = self.nodes();
         runtime.block_on(async { work(Client::connect(nodes.split(',')).unwrap()).await })
@@ -34,7 +34,7 @@ impl Cluster {
         (1..=3).filter(|node| log(*node).unwrap().lines().any(|line| line.contains(text))).count()
     }
 
-    fn list(&self) -> Vec<String> {
+    pub fn list(&self) -> Vec<String> {
         let list = self.tollgate(&["resource", "list"]).expect(0, "STATE").stdout;
         list.lines().skip(1).map(str::to_owned).collect()
     }

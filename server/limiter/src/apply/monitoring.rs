@@ -25,6 +25,8 @@ pub struct ResourceFigures {
     pub stopped: Vec<(Label, DenialReason)>,
     /// The keys that are paced; empty: the resource as a whole.
     pub paced: Vec<(Label, PaceStatus)>,
+    /// The longest wait of calls that the vendor refused while others go on; zero if they are only paced, none if there are none.
+    pub refused_wait: Option<Span>,
 }
 
 impl Limiter {
@@ -51,11 +53,14 @@ fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
         Gate::Shut { reason, .. } => Some((key.clone(), reason)),
     });
     let conditions = state.conditions.describe(definition, now.cluster).into_iter();
+    let refused = state.refused.describe(now.cluster).into_iter();
+    let waits = refused.map(|refused| refused.pause.and_then(|pause| pause.left).unwrap_or(Span::ZERO));
     ResourceFigures {
         name: definition.name.clone(),
         limits: (0..state.limits.len()).map(|at| limit(state, at, now)).collect(),
         stopped: stopped.collect(),
         paced: conditions.filter_map(|condition| Some((condition.key, condition.pace?))).collect(),
+        refused_wait: waits.max(),
     }
 }
 

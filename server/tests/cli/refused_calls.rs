@@ -1,0 +1,97 @@
+//! What commands, routes and metrics show while the vendor's refusal holds one operation.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+};
+
+use serde_json::{Value, json};
+use tollgate_client::Answer;
+
+use crate::{
+    cluster::{Cluster, eventually},
+    metrics::{scrape, values},
+};
+
+const METHODS: &str = r#"
+[[resource]]
+name = "test/methods"
+[[resource.limit]]
+name = "rate"
+kind = "token_bucket"
+capacity = 100
+refill_amount = 100
+refill_period = "1s"
+operations = ["search", "get"]
+"#;
+
+/// A cluster in which `search` waits for 30 minutes.
+fn with_search_held() -> Cluster {
+    let cluster = Cluster::start();
+    cluster.define(METHODS);
+    cluster.with_client(async |client| {
+        let permit = client.acquire("test/methods").operation("search").await.unwrap();
+        permit.release().answer("slack", Answer::new(429).header("Retry-After", "1800")).await.unwrap();
+    });
+    cluster
+}
+
+fn searches() -> Value {
+    json!({ "key": "", "operation": "search", "consumer": "", "subject": "" })
+}
+
+/// The body of the response to `POST /v1/permits`.
+fn post_permit(cluster: &Cluster, body: &Value) -> Value {
+    let (nodes, body) = (cluster.nodes(), body.to_string());
+    let address = nodes.split(',').next().unwrap().trim_start_matches("http://");
+    let mut connection = TcpStream::connect(address).unwrap();
+    let head = "POST /v1/permits HTTP/1.0\r\nContent-Type: application/json";
+    write!(connection, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).unwrap();
+    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+#[test]
+fn a_denial_names_the_calls_that_are_held() {
+    let cluster = with_search_held();
+    let search = ["acquire", "test/methods", "--operation", "search"];
+    cluster.tollgate(&search).expect(3, "denied: some calls are paused (").expect(3, "for operation search)");
+    let denial = cluster.tollgate(&[&search[..], &["--output", "json"]].concat()).json();
+    assert_eq!((&denial["reason"], &denial["calls"]), (&json!("paused"), &searches()));
+    let request = json!({ "resource": "test/methods", "operation": "search" });
+    assert_eq!(post_permit(&cluster, &request)["calls"], searches());
+
+    cluster.tollgate(&["acquire", "test/methods", "--operation", "get"]).expect(0, "granted");
+    cluster.tollgate(&["resource", "pause", "test/methods"]).expect(0, "");
+    let denial = post_permit(&cluster, &json!({ "resource": "test/methods", "operation": "get" }));
+    assert_eq!((&denial["reason"], denial.get("calls")), (&json!("paused"), Some(&Value::Null)));
+}
+
+#[test]
+fn list_top_and_usage_show_the_calls_that_are_held() {
+    let cluster = with_search_held();
+    let list = cluster.list();
+    assert!(list[0].starts_with("test/methods") && list[0].contains("  some calls paused "), "{list:?}");
+    let top = cluster.tollgate(&["top"]).expect(0, "STATE").stdout;
+    assert!(top.lines().any(|row| row.starts_with("test/methods") && row.contains("limited")), "{top}");
+
+    let usage = ["resource", "usage", "test/methods"];
+    cluster.tollgate(&usage).expect(0, "calls with operation `search`: paused for ");
+    let usage = cluster.tollgate(&[&usage[..], &["--output", "json"]].concat()).json();
+    let [refused] = &usage["refused_calls"].as_array().unwrap()[..] else { panic!("{usage}") };
+    assert_eq!(refused["calls"], searches());
+    assert!(refused["pause"]["left_seconds"].is_f64(), "{refused}");
+}
+
+#[test]
+fn a_gauge_has_the_wait_until_the_resource_is_resumed() {
+    let cluster = with_search_held();
+    let series = r#"tollgate_refused_calls_wait_seconds{resource="test/methods"}"#;
+    eventually("every node has the gauge", || values(&scrape(&cluster), series).len() == 3);
+    let waits = values(&scrape(&cluster), series);
+    // A random share is added to the wait that the vendor asks for.
+    assert!(waits.iter().all(|wait| (900.0..3_600.0).contains(wait)), "{waits:?}");
+    cluster.tollgate(&["resource", "resume", "test/methods"]).expect(0, "nothing is held back any more");
+    eventually("the gauge is gone", || !scrape(&cluster).contains("tollgate_refused_calls"));
+}
