@@ -22,6 +22,7 @@ use http::{HeaderMap, Method, Uri, header};
 use tonic::Status;
 
 use super::{SharedState, refused};
+use crate::node::Node;
 
 /// Endings of names that nobody can register, so that no stranger has a page there.
 const PRIVATE_ENDINGS: [&str; 9] =
@@ -29,18 +30,27 @@ const PRIVATE_ENDINGS: [&str; 9] =
 
 /// Refuses what a web page of another site sends.
 pub async fn keep_pages_out(State(state): State<SharedState>, request: Request, next: Next) -> Response {
+    match denied(&state.node, &request) {
+        Some(status) => refused(&request, status),
+        None => next.run(request).await,
+    }
+}
+
+/// The same for a call of gRPC. That is a POST, so a call without an `Origin` is a program's, and costs one look at the headers.
+pub fn denied_grpc<B>(node: &Node, request: &Request<B>) -> Option<Status> {
+    if request.headers().contains_key(header::ORIGIN) { denied(node, request) } else { None }
+}
+
+fn denied<B>(node: &Node, request: &Request<B>) -> Option<Status> {
     let host = host(request.uri(), request.headers());
     // Where tokens are required, a page can do nothing by any name: it has none.
     let is_own = |name: &str| {
-        let members = &state.node.status.borrow().members;
+        let members = &node.status.borrow().members;
         let hosts = members.by_id.values().map(|member| without_port(&member.client_address));
-        let mut names = hosts.chain(state.node.allowed_hosts.iter().map(String::as_str));
-        state.node.access.is_required() || names.any(|own| own.eq_ignore_ascii_case(name))
+        let mut names = hosts.chain(node.allowed_hosts.iter().map(String::as_str));
+        node.access.is_required() || names.any(|own| own.eq_ignore_ascii_case(name))
     };
-    match refusal(request.method(), host, request.headers(), is_own) {
-        Some(problem) => refused(&request, Status::permission_denied(problem)),
-        None => next.run(request).await,
-    }
+    refusal(request.method(), host, request.headers(), is_own).map(Status::permission_denied)
 }
 
 /// What the request was addressed to, with the port. HTTP/2 has it in the address, HTTP/1 in a header.

@@ -20,6 +20,7 @@ mod tests;
 
 use std::{
     convert::Infallible,
+    future::ready,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -52,6 +53,7 @@ const STREAMS: NotForContentType = NotForContentType::const_new("application/con
 /// All that the clients' port serves.
 #[derive(Clone)]
 pub struct Services {
+    node: Arc<Node>,
     grpc: grpc::Services,
     web: BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>,
 }
@@ -66,7 +68,8 @@ struct SharedState {
 /// The services of a node's clients.
 pub fn services(node: Node) -> Services {
     let grpc = grpc::services(node.clone());
-    let state = SharedState { node: Arc::new(node), grpc: grpc.clone() };
+    let node = Arc::new(node);
+    let state = SharedState { node: Arc::clone(&node), grpc: grpc.clone() };
     let routes: Router = connect::routes()
         .merge(plain::routes())
         .merge(dashboard::routes())
@@ -83,7 +86,7 @@ pub fn services(node: Node) -> Services {
         let answered = web.clone().oneshot(request);
         async move { Ok(answered.await?.map(Body::new)) }
     });
-    Services { grpc, web: BoxCloneSyncService::new(web) }
+    Services { node, grpc, web: BoxCloneSyncService::new(web) }
 }
 
 /// The response at an address where nothing is.
@@ -110,9 +113,12 @@ impl Service<Request<Body>> for Services {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match is_grpc(&request) {
-            true => self.grpc.call(request),
-            false => Box::pin(self.web.clone().oneshot(request)),
+        if !is_grpc(&request) {
+            return Box::pin(self.web.clone().oneshot(request));
+        }
+        match browser::denied_grpc(&self.node, &request) {
+            Some(status) => Box::pin(ready(Ok(status.into_http()))),
+            None => self.grpc.call(request),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod connect;
 mod dashboard;
+mod grpc;
 mod openapi;
 mod plain;
 mod stream;

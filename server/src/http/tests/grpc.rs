@@ -1,0 +1,41 @@
+//! Calls of gRPC on the port that it shares with the routes.
+
+use http::Version;
+use prost::Message;
+use tollgate_proto::v1;
+use tonic::{Code, Status};
+
+use super::*;
+
+/// Asks for a permit. Returns the code if the call is refused.
+async fn acquire(site: &Site, host: &str, origin: Option<&str>) -> Option<Code> {
+    let message = v1::AcquirePermitRequest { resource: "a".to_owned(), ..Default::default() }.encode_to_vec();
+    let frame = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
+    let mut request = Request::post(format!("https://{host}/tollgate.v1.PermitService/AcquirePermit"))
+        .version(Version::HTTP_2)
+        .header("content-type", "application/grpc");
+    if let Some(origin) = origin {
+        request = request.header("origin", origin);
+    }
+    let body = Body::new(http_body_util::Full::new(bytes::Bytes::from(frame)));
+    let response = site.services.clone().oneshot(request.body(body).unwrap()).await.unwrap();
+    Status::from_header_map(response.headers()).map(|status| status.code())
+}
+
+#[tokio::test]
+async fn web_pages_of_others_cannot_call_by_grpc() {
+    let site = Site::from(Rig::leading(by_cost).await);
+    for host in ["127.0.0.1:7600", "pages.example"] {
+        let code = acquire(&site, host, Some("https://pages.example")).await;
+        assert_eq!(code, Some(Code::PermissionDenied), "{host}");
+    }
+    assert!(site.rig.calls.lock().is_empty());
+}
+
+#[tokio::test]
+async fn programs_call_by_grpc_under_any_name_and_own_pages_under_a_known_one() {
+    let site = Site::from(Rig::leading(by_cost).await);
+    assert_eq!(acquire(&site, "tollgate.acme.example:7600", None).await, None);
+    assert_eq!(acquire(&site, "127.0.0.1:7600", Some("https://127.0.0.1:7600")).await, None);
+    assert_eq!(site.rig.calls.lock().len(), 2);
+}
