@@ -3998,6 +3998,9 @@ pub struct StepEstimate {
     /// Requests that wait already and go first.
     #[prost(uint64, tag = "7")]
     pub waiting_ahead: u64,
+    /// Set when a refusal by the vendor holds them up for longer than any limit: the calls that it concerns.
+    #[prost(message, optional, tag = "8")]
+    pub refused: ::core::option::Option<CallScope>,
 }
 /// Generated client implementations.
 pub mod planning_service_client {

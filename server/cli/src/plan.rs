@@ -8,7 +8,7 @@ use tollgate_client::{
     Client, Priority,
     v1::{BudgetCause, EstimateWorkRequest, EstimateWorkResponse, StepEstimate},
 };
-use tollgate_presentation::json;
+use tollgate_presentation::{json, text::labels};
 
 use self::step::Step;
 use super::{
@@ -92,6 +92,9 @@ fn summary(records: u64, steps: &[Step], plan: &EstimateWorkResponse) -> String 
 }
 
 fn held_up_by(step: &StepEstimate) -> String {
+    if let Some(calls) = &step.refused {
+        return format!("a refusal of calls with {}", labels(calls));
+    }
     let cause = match step.budget_cause() {
         BudgetCause::Unspecified => return step.limit.clone(),
         BudgetCause::Ceiling => "the budget's ceiling",

@@ -95,3 +95,13 @@ fn a_gauge_has_the_wait_until_the_resource_is_resumed() {
     cluster.tollgate(&["resource", "resume", "test/methods"]).expect(0, "nothing is held back any more");
     eventually("the gauge is gone", || !scrape(&cluster).contains("tollgate_refused_calls"));
 }
+
+#[test]
+fn a_plan_is_held_up_by_the_refusal() {
+    let cluster = with_search_held();
+    let plan = ["plan", "--records", "10", "--step", "test/methods:search", "--step", "test/methods:get"];
+    cluster.tollgate(&plan).expect(0, "a refusal of calls with operation `search`");
+    let plan = cluster.tollgate(&[&plan[..], &["--output", "json"]].concat()).json();
+    assert_eq!(plan["steps"][0]["refused"], searches());
+    assert_eq!(plan["steps"][1].get("refused"), Some(&Value::Null));
+}

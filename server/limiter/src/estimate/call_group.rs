@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 
 use super::HORIZON;
 use crate::model::{
-    Acquire, BudgetCause, ClusterTime, Denial, LimitName, MAX_AMOUNT, Span, Stamp, StepEstimate,
+    Acquire, BudgetCause, CallScope, ClusterTime, Denial, DenialReason, LimitName, MAX_AMOUNT, Span, Stamp,
+    StepEstimate,
 };
 
 /// The calls of one step, or of one consumer that waits.
@@ -28,9 +29,11 @@ pub(super) struct CallGroup {
 
 /// What delays calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Bottleneck {
-    pub limit: LimitName,
-    pub budget: Option<BudgetCause>,
+pub(super) enum Bottleneck {
+    /// A limit, or a budget's share of it.
+    Limit { limit: LimitName, budget: Option<BudgetCause> },
+    /// The vendor refused these calls, so that they are paused or paced.
+    Refusal(CallScope),
 }
 
 /// Why calls can never be granted.
@@ -41,12 +44,24 @@ pub(super) struct Impossible {
 }
 
 impl Bottleneck {
-    /// The limit that binds; none where a pause or a key does.
+    /// The refusal or the limit that binds; none where all calls of a key or the resource are held.
     pub fn of(denial: &Denial) -> Option<Bottleneck> {
+        if let DenialReason::Paused { calls: Some(calls), .. }
+        | DenialReason::Paced { calls: Some(calls), .. } = &denial.reason
+        {
+            return Some(Bottleneck::Refusal(CallScope::clone(calls)));
+        }
         let limit = denial.limit.clone()?;
         let budget =
             denial.exhausted.iter().find(|exhausted| exhausted.limit == limit).and_then(|of| of.budget);
-        Some(Bottleneck { limit, budget })
+        Some(Bottleneck::Limit { limit, budget })
+    }
+
+    pub fn limit(&self) -> Option<&LimitName> {
+        match self {
+            Bottleneck::Limit { limit, .. } => Some(limit),
+            Bottleneck::Refusal(_) => None,
+        }
     }
 }
 
@@ -120,10 +135,14 @@ impl CallGroup {
         first_call_after: Option<Span>,
         waiting_ahead: u64,
     ) -> StepEstimate {
-        let longest_delay = (0..self.delays.len()).rev().max_by_key(|index| self.delays[*index].1);
-        let bottleneck = longest_delay.map(|index| self.delays[index].0.clone());
-        let (limit, budget_cause) =
-            bottleneck.map_or((None, None), |bottleneck| (Some(bottleneck.limit), bottleneck.budget));
+        let (limit, budget_cause) = match self.longest_delay(|bottleneck| bottleneck.limit().is_some()) {
+            Some(Bottleneck::Limit { limit, budget }) => (Some(limit.clone()), *budget),
+            _ => (None, None),
+        };
+        let refused = match self.longest_delay(|_| true) {
+            Some(Bottleneck::Refusal(calls)) => Some(calls.clone()),
+            _ => None,
+        };
         let duration = self.ends_at.since(began.cluster);
         let too_long = || {
             (duration > HORIZON).then(|| Impossible { limit: limit.clone(), problem: CallGroup::too_long() })
@@ -133,13 +152,24 @@ impl CallGroup {
             Some(Impossible { limit, problem }) => {
                 StepEstimate { limit, impossible: Some(problem), ..estimate }
             }
-            None => {
-                StepEstimate { duration: Some(duration), limit, budget_cause, first_call_after, ..estimate }
-            }
+            None => StepEstimate {
+                duration: Some(duration),
+                limit,
+                budget_cause,
+                first_call_after,
+                refused,
+                ..estimate
+            },
         }
     }
 
     pub fn too_long() -> String {
         format!("it would take more than {HORIZON}")
+    }
+
+    /// Of the bottlenecks that count, the one that delayed the calls longest; of equal ones, the first.
+    fn longest_delay(&self, counts: impl Fn(&Bottleneck) -> bool) -> Option<&Bottleneck> {
+        let delays = self.delays.iter().rev().filter(|(bottleneck, _)| counts(bottleneck));
+        delays.max_by_key(|(_, delay)| *delay).map(|(bottleneck, _)| bottleneck)
     }
 }

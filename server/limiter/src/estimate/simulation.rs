@@ -211,7 +211,7 @@ impl<'a> Simulation<'a> {
             let bottleneck = self.bottleneck_at(middle, &groups[at]).or(bottleneck);
             groups[at].add_delay(bottleneck.as_ref(), soonest);
             if beyond {
-                let limit = bottleneck.map(|bottleneck| bottleneck.limit);
+                let limit = bottleneck.and_then(|bottleneck| bottleneck.limit().cloned());
                 groups[at].impossible = Some(Impossible { limit, problem: CallGroup::too_long() });
             }
         }

@@ -107,7 +107,7 @@ impl Simulation<'_> {
         group: &CallGroup,
         at: Stamp,
     ) -> Result<Wait, Impossible> {
-        let bottleneck = || Bottleneck { limit: pool.limit.clone(), budget: None };
+        let bottleneck = || Bottleneck::Limit { limit: pool.limit.clone(), budget: None };
         match pool.earliest(slots, group.call_duration, at.cluster) {
             Some(when) => Ok(Wait { span: when.since(at.cluster), bottleneck: Some(bottleneck()) }),
             None => Err(Impossible {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use super::{BudgetCause, Dimension, Label, LimitName, Priority, Rejection, ResourceName, Span, WallTime};
+use super::{
+    BudgetCause, CallScope, Dimension, Label, LimitName, Priority, Rejection, ResourceName, Span, WallTime,
+};
 
 /// Work to plan.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -101,6 +103,9 @@ pub struct StepEstimate {
     /// Waiting requests that are served before it.
     #[n(6)]
     pub waiting_ahead: u64,
+    /// The calls that the vendor refused, if that delays these for longer than any limit.
+    #[n(7)]
+    pub refused: Option<CallScope>,
 }
 
 /// Work that does not fit its resources.

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tollgate_definitions::json::wire_seconds;
+use tollgate_definitions::json::{call_scope, wire_seconds};
 use tollgate_proto::v1::{BudgetCause, EstimateWorkRequest, EstimateWorkResponse, StepEstimate, WorkStep};
 
 /// The estimate for a request.
@@ -40,6 +40,7 @@ fn step_json(step: &WorkStep, estimate: &StepEstimate) -> Value {
         "duration_seconds": wire_seconds(estimate.duration),
         "limit": estimate.limit,
         "budget_cause": budget_cause,
+        "refused": estimate.refused.as_ref().map(call_scope),
         "impossible": Some(&estimate.impossible).filter(|why| !why.is_empty()),
         "first_call_after_seconds": wire_seconds(estimate.first_call_after),
         "waiting_ahead": estimate.waiting_ahead,

@@ -2,7 +2,7 @@
 
 use prost_types::Timestamp;
 use tollgate_definitions::{
-    message::{Fields, Invalid, duration},
+    message::{Fields, Invalid, call_scope, duration},
     text::visible,
 };
 use tollgate_limiter::{
@@ -111,6 +111,7 @@ fn step_estimate(step: StepEstimate) -> v1::StepEstimate {
         impossible: step.impossible.unwrap_or_default(),
         first_call_after: step.first_call_after.map(duration),
         waiting_ahead: step.waiting_ahead,
+        refused: step.refused.map(call_scope),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod agreement;
 mod budgets;
+mod refusals;
 
 use crate::model::*;
 

@@ -1,0 +1,32 @@
+//! Plans for calls that the vendor has refused.
+
+use super::*;
+
+#[test]
+fn a_refusal_is_named_if_it_delays_a_step_for_longer_than_any_limit() {
+    let (stamp, operation) = (Stamp::default(), Label::new("search").unwrap());
+    let mut limiter = limiter(stamp, [resource(NAME, vec![limit("it", bucket(10, 10, span(1)))])]);
+    let concerns = Some(vec![CallLabel::Operation]);
+    let report = Report {
+        resource: ResourceName::new(NAME).unwrap(),
+        key: Label::default(),
+        permit: None,
+        outcome: CallOutcome::Throttled,
+        answer: VendorAnswer { wait: Some(span(1_800)), concerns, ..VendorAnswer::default() },
+        operation: operation.clone(),
+        consumer: Label::default(),
+        subject: Label::default(),
+    };
+    apply(&mut limiter, stamp, Command::from(report));
+    let planned = |step| estimate(&limiter, stamp, vec![step]).steps.remove(0);
+    let searches = |number| planned(WorkStep { operation: operation.clone(), ..calls(number) });
+    let refused = Some(CallScope { operation: operation.clone(), ..CallScope::default() });
+
+    let one = searches(1);
+    assert_eq!((one.duration, bottleneck(&one), &one.refused), (Some(span(1_800)), "", &refused));
+    let some = searches(1_000);
+    assert_eq!((bottleneck(&some), &some.refused), ("it", &refused));
+    let many = searches(100_000);
+    assert_eq!((bottleneck(&many), &many.refused), ("it", &None));
+    assert_eq!(planned(calls(100)).refused, None);
+}
