@@ -43,8 +43,8 @@ export interface Call<T = unknown> {
   /** No program goes on for another try. */
   inBackground?: boolean;
   requestId?: string;
-  /** What it is about: calls of one resource share connections. */
-  resource?: string;
+  /** Calls of one line wait behind one another, and share connections. */
+  line?: string;
   signal?: AbortSignal | undefined;
   /** Takes an answer that comes after the caller has given up. */
   unwanted?: (message: T) => void;
@@ -109,7 +109,7 @@ export class Caller {
     const node = this.nodes.pick();
     const stream = PermitStream.carries(method) ? this.#streams.standing(node) : undefined;
     const lanes = method === "PermitService/AcquirePermit" ? this.#acquires : this.#others;
-    const leave = stream ? undefined : await lanes.enter(call.resource ?? "", signal);
+    const leave = stream ? undefined : await lanes.enter(call.line ?? "", signal);
     if (!stream && !leave) return undefined;
     if (tries.left <= 0) {
       leave?.();
@@ -122,8 +122,8 @@ export class Caller {
     const triedAt = now();
     const tryNumber = ++tries.count;
     const message = () => call.message(tryNumber);
-    const [mayWait, triesBefore] = [wait > 0, tryNumber - 1];
-    const question = { method, message, timeout, mayWait, triesBefore, signal, unwanted: call.unwanted };
+    const [line, triesBefore] = [wait > 0 ? call.line : undefined, tryNumber - 1];
+    const question = { method, message, timeout, line, triesBefore, signal, unwanted: call.unwanted };
     try {
       const asked = stream ? stream.ask<T>(question) : this.#request<T>(node, question, held);
       const reply = await asked.finally(leave);

@@ -29,8 +29,8 @@ export interface Question<T = unknown> {
   message: () => object;
   /** Milliseconds until an answer is not waited for any more. */
   timeout: number;
-  /** The cluster may hold it back. */
-  mayWait?: boolean;
+  /** The line in which the cluster may hold it back; undefined: it is answered at once. */
+  line?: string | undefined;
   /** Tries that were made before. */
   triesBefore?: number;
   signal?: AbortSignal | undefined;

@@ -7,12 +7,11 @@ import { Outbox, type Outgoing } from "./outbox.js";
 const CANCELLED_FOR = 60_000;
 
 /** Who waits for an answer, and until when. */
-export interface OpenCall {
+export interface OpenCall extends Outgoing {
   answered: (answer: StreamAnswer) => void;
   /** There is no answer. `isUnsent`: the node has not seen the call. */
   failed: (why: string, isUnsent: boolean) => void;
   endsAt: number;
-  mayWait: boolean;
 }
 
 export class OpenCalls {
@@ -20,8 +19,6 @@ export class OpenCalls {
   readonly #open = new Map<number, OpenCall>();
   /** Calls that were given up at the node: what to do with an answer that is on its way, and until when. */
   readonly #cancelled = new Map<number, { unwanted: (answer: StreamAnswer) => void; until: number }>();
-  /** Calls that wait at the node for their turn. */
-  #waiting = 0;
 
   get size(): number {
     return this.#open.size;
@@ -37,23 +34,21 @@ export class OpenCalls {
     return this.#outbox.isEmpty;
   }
 
-  add(id: number, call: OpenCall, outgoing: Outgoing, isUrgent: boolean): void {
+  add(id: number, call: OpenCall, isUrgent: boolean): void {
     this.#open.set(id, call);
-    this.#outbox.add(id, outgoing, isUrgent);
+    this.#outbox.add(id, call, isUrgent);
   }
 
   /** The next message to the node, if there is one. */
   next(): string | undefined {
-    const next = this.#outbox.next(this.#waiting);
-    this.#waiting = next?.waiting ?? this.#waiting;
-    return next?.json;
+    return this.#outbox.next();
   }
 
   take(answer: StreamAnswer): void {
     const id = Number(answer.id);
     const call = this.#open.get(id);
     if (call) {
-      this.#remove(id, call, true);
+      this.#remove(id, call);
       call.answered(answer);
     } else {
       this.#cancelled.get(id)?.unwanted(answer);
@@ -64,10 +59,7 @@ export class OpenCalls {
   /** Gives a call up, at the node as well if that has it. */
   cancel(id: number, unwanted: (answer: StreamAnswer) => void): void {
     const call = this.#open.get(id);
-    if (!call) return;
-    const wasSent = !this.#outbox.takeBack(id);
-    this.#remove(id, call, wasSent);
-    if (!wasSent) return;
+    if (!call || !this.#remove(id, call)) return;
     this.#outbox.cancel(id);
     this.#cancelled.set(id, { unwanted, until: now() + CANCELLED_FOR });
   }
@@ -92,8 +84,9 @@ export class OpenCalls {
     for (const [id, { failed }] of open) failed(why, this.#outbox.has(id));
   }
 
-  #remove(id: number, { mayWait }: OpenCall, wasSent: boolean): void {
+  /** Returns whether the call was sent. */
+  #remove(id: number, { line }: OpenCall): boolean {
     this.#open.delete(id);
-    if (mayWait && wasSent) this.#waiting--;
+    return this.#outbox.remove(id, line);
   }
 }

@@ -89,7 +89,7 @@ export class PermitStream {
   }
 
   /** Makes a call, which succeeds or fails as a request of its own would. */
-  ask<T>({ method, message, timeout, mayWait = false, signal, unwanted }: Question<T>): Promise<Reply<T>> {
+  ask<T>({ method, message, timeout, line, signal, unwanted }: Question<T>): Promise<Reply<T>> {
     const [field, answerField] = FIELDS[method] as (typeof FIELDS)[string];
     const id = ++this.#lastId;
     const span = toDuration("timeout", Math.max(1, timeout));
@@ -116,8 +116,7 @@ export class PermitStream {
       };
       const forget = signal && onAbort(signal, giveUp);
       if (this.#calls.size === 0) this.#session.ref();
-      const call = { answered, failed, endsAt: now() + timeout, mayWait };
-      this.#calls.add(id, call, { json, mayWait }, field !== "acquire");
+      this.#calls.add(id, { json, line, answered, failed, endsAt: now() + timeout }, field !== "acquire");
       this.#schedule();
       this.#look();
     });

@@ -121,7 +121,7 @@ export class Asking {
       wait: Math.max(0, this.#endsAt - now()),
       isTooShort: ({ denied }) => denied !== undefined,
       requestId: request.requestId,
-      resource: request.resource,
+      line: `${request.resource} ${request.priority} ${request.consumer}`,
       signal: this.#signal,
       // Who named a request may ask for it again.
       ...(!isGiven(this.#options.requestId) && {
