@@ -55,5 +55,8 @@ export function checkSignal(field: string, value: unknown): void {
 }
 
 export function checkOptions(value: unknown, field = "options"): void {
-  if (typeof value !== "object" || value === null) throw invalid(field, `must be an object, not ${shown(value)}`);
+  if (!isObject(value)) throw invalid(field, `must be an object, not ${shown(value)}`);
 }
+
+/** Unlike `instanceof Object`, this also holds for objects of another realm, as in Jest and in sandboxes. */
+export const isObject = (value: unknown): value is object => typeof value === "object" && value !== null;

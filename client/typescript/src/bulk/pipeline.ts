@@ -1,5 +1,5 @@
 // A stream of tasks, each a call under a permit, until all are done or have failed for good.
-import { checkCount, checkOptions, shown } from "../check.js";
+import { checkCount, checkOptions, isObject, shown } from "../check.js";
 import type { Context } from "../context.js";
 import { invalid } from "../errors.js";
 import { Run } from "./run.js";
@@ -17,7 +17,7 @@ export function pipeline<Task>(
   const { concurrency = 32, lookAhead = 1_000, ...options } = given;
   checkCount("concurrency", concurrency);
   checkCount("lookAhead", lookAhead);
-  if (!(tasks instanceof Object) || !(Symbol.asyncIterator in tasks || Symbol.iterator in tasks)) {
+  if (!isObject(tasks) || !(Symbol.asyncIterator in tasks || Symbol.iterator in tasks)) {
     throw invalid("tasks", `must be an array, a generator or another iterable, not ${shown(tasks)}`);
   }
   if (typeof work !== "function") throw invalid("work", `must be a function that does a task, not ${shown(work)}`);

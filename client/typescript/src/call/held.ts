@@ -2,6 +2,8 @@
 // for minutes after them.
 
 import { backgroundTimer } from "../abort.js";
+import { isObject } from "../check.js";
+import { isFetched } from "../permit/answer.js";
 
 /** So much is read ahead, so that a body that nobody reads does not keep a slot. */
 const READ_AHEAD = 1 << 20;
@@ -33,16 +35,19 @@ const LOOK_MAX = 1_000;
  * `data` or `body`. Returns what the caller is to have instead; undefined: nothing is left to come.
  */
 export function untilEndOf<T>(value: T, ended: Ended): { value: T } | undefined {
-  if (value instanceof Response) {
+  if (isFetched(value)) {
     return isOpen(value.body) ? { value: heldResponse(value, ended) as T & Response } : undefined;
   }
-  if (!(value instanceof Object)) return undefined;
+  if (!isObject(value)) return undefined;
   if (isOpen(value)) return { value: heldStream(value, ended) as unknown as T };
   if (hasEvents(value)) return watched(value, ended);
   if (isIterated(value)) return { value: heldIterable(value, ended) };
   for (const field of ["data", "body"] as const) {
     const stream = (value as { data?: unknown; body?: unknown })[field];
-    if (isOpen(stream)) return { value: Object.assign(value, { [field]: heldStream(stream, ended) }) };
+    // Not by an assignment: the field may have only a getter. A frozen object keeps its stream.
+    if (isOpen(stream) && Reflect.defineProperty(value, field, { value: stream, writable: true })) {
+      return { value: Object.assign(value, { [field]: heldStream(stream, ended) }) };
+    }
     if (hasEvents(stream)) return watched(stream, ended) && { value };
   }
   return undefined;
@@ -50,7 +55,7 @@ export function untilEndOf<T>(value: T, ended: Ended): { value: T } | undefined 
 
 /** Has the vendor stop a response that nobody will read. */
 export function discard(value: unknown): void {
-  if (!(value instanceof Object)) return;
+  if (!isObject(value)) return;
   const { data, body } = value as { data?: unknown; body?: unknown };
   for (const stream of [value, data, body]) {
     if (isOpen(stream) && !stream.locked) void stream.cancel().catch(() => undefined);
@@ -62,7 +67,7 @@ const isOpen = (value: unknown): value is ReadableStream<Uint8Array> =>
   value instanceof ReadableStream && !value.locked;
 
 function hasEvents(value: unknown): value is EventStream {
-  const { once, pipe, controller } = (value instanceof Object ? value : {}) as Record<string, unknown>;
+  const { once, pipe, controller } = (isObject(value) ? value : {}) as Record<string, unknown>;
   return typeof once === "function" && (typeof pipe === "function" || controller instanceof AbortController);
 }
 
@@ -136,7 +141,7 @@ function heldStream(stream: ReadableStream<Uint8Array>, ended: Ended): ReadableS
 function heldResponse(response: Response, ended: Ended): Response {
   const { status, statusText, headers } = response;
   const body = heldStream(response.body as ReadableStream<Uint8Array>, ended);
-  const held = new Response(body, { status, statusText, headers });
+  const held = new (response.constructor as typeof Response)(body, { status, statusText, headers });
   // A constructor cannot set these.
   for (const field of ["url", "redirected", "type"] as const) {
     Object.defineProperty(held, field, { value: response[field] });

@@ -1,5 +1,6 @@
 // What came of a call, as far as it matters for limits and for whether to try again.
 
+import { isObject } from "../check.js";
 import { isNotConnected, systemCode } from "../cluster/fault.js";
 import { type Answer, isResponse, type ResponseLike, readAnswer } from "../permit/answer.js";
 import { type Outcome, outcomeOf } from "../permit/outcome.js";
@@ -34,7 +35,7 @@ export async function observeError(error: unknown, permit: Permit, followsRedire
 
 /** The errors of axios, ky and others have the response; those of vendors' own libraries are like one. */
 export function responseOf(error: unknown): ResponseLike | undefined {
-  const { response } = (error instanceof Object ? error : {}) as { response?: unknown };
+  const { response } = (isObject(error) ? error : {}) as { response?: unknown };
   return isResponse(response) ? response : isResponse(error) ? error : undefined;
 }
 

@@ -1,4 +1,5 @@
 // The one table from what a node or the network says to what this client does about it.
+import { isObject } from "../check.js";
 import {
   Conflict,
   InvalidRequest,
@@ -79,7 +80,7 @@ const CURES: [RegExp, string][] = [
 
 /** Why a `fetch` failed, as the system has it, such as `ECONNRESET`. */
 export function systemCode(error: unknown): string | undefined {
-  for (let cause = error, depth = 0; cause instanceof Object && depth < 5; depth++) {
+  for (let cause = error, depth = 0; isObject(cause) && depth < 5; depth++) {
     const { code } = cause as { code?: unknown };
     if (typeof code === "string") return code;
     cause = (cause as { cause?: unknown }).cause;

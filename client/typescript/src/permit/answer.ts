@@ -1,5 +1,7 @@
 // What a vendor answered, as far as it speaks of limits. The cluster knows what it means.
+
 import { within } from "../abort.js";
+import { isObject } from "../check.js";
 import { type Feedback, toBase64 } from "../wire.js";
 
 /** Headers that are passed on, at most, and the bytes of their names and values. */
@@ -44,12 +46,19 @@ export interface Answer extends AnswerDetails {
 
 /** The status of what looks like a response: a `Response`, or what axios, ky and vendors' own libraries return, or undici and got (`statusCode`). */
 export function statusOf(value: unknown): number | undefined {
-  const { status, statusCode } = (value instanceof Object ? value : {}) as { status?: unknown; statusCode?: unknown };
+  const { status, statusCode } = (isObject(value) ? value : {}) as { status?: unknown; statusCode?: unknown };
   const code = typeof status === "number" ? status : statusCode;
   return Number.isInteger(code) && (code as number) >= 100 && (code as number) <= 599 ? (code as number) : undefined;
 }
 
 export const isResponse = (value: unknown): value is ResponseLike => statusOf(value) !== undefined;
+
+/** A response of `fetch`, also of another one than the platform's, such as that of the package undici. */
+export function isFetched(value: unknown): value is Response {
+  if (value instanceof Response) return true;
+  const isNamed = Object.prototype.toString.call(value) === "[object Response]";
+  return isNamed && (value as Response).body instanceof ReadableStream;
+}
 
 /**
  * Reads the body of an error as well, or any if that is wanted, from a copy: the response stays as it is. Undefined: it is no response. Some
@@ -69,7 +78,7 @@ export async function readAnswer(
 }
 
 async function bodyOf(response: ResponseLike): Promise<Uint8Array | object | string | undefined> {
-  if (response instanceof Response) {
+  if (isFetched(response)) {
     // Somebody else reads it, or has read it.
     if (response.bodyUsed || !response.body || response.body.locked) return undefined;
     const copy = response.clone().body as ReadableStream<Uint8Array>;
@@ -81,9 +90,10 @@ async function bodyOf(response: ResponseLike): Promise<Uint8Array | object | str
 
 /** Bytes, or an object that was made of JSON. A stream must not be read here: it is its caller's. */
 function isData(value: unknown): value is object {
-  if (!(value instanceof Object)) return false;
+  if (!isObject(value)) return false;
   const prototype = Object.getPrototypeOf(value);
-  return value instanceof Uint8Array || Array.isArray(value) || prototype === Object.prototype || prototype === null;
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null;
+  return value instanceof Uint8Array || Array.isArray(value) || isPlain;
 }
 
 /** All of a small body; nothing of a large one, or of one that breaks off. */

@@ -1,0 +1,69 @@
+// Responses and errors as other HTTP libraries make them.
+import assert from "node:assert/strict";
+import { afterEach, beforeEach, test } from "node:test";
+import { runInNewContext } from "node:vm";
+import { Client } from "tollgate-client";
+import { FakeCluster, until } from "./fake.mjs";
+
+let cluster;
+let client;
+beforeEach(async () => {
+  cluster = await FakeCluster.start(1);
+  client = new Client({ nodes: cluster.nodes });
+});
+afterEach(() => cluster.stop());
+
+const isFree = () => cluster.held.size === 0;
+
+/** As the package undici has it: the class is another one, and its fields cannot be set. */
+class OtherResponse {
+  [Symbol.toStringTag] = "Response";
+  #inner;
+
+  constructor(body, options) {
+    this.#inner = new Response(body, options);
+  }
+
+  get status() {
+    return this.#inner.status;
+  }
+
+  get body() {
+    return this.#inner.body;
+  }
+
+  text = () => this.#inner.text();
+  clone = () => this.#inner.clone();
+}
+
+test("a response of another fetch holds its slot, and its refusals are read", async () => {
+  const { readable, writable } = new TransformStream();
+  const answers = [new OtherResponse("REQUEST_LIMIT_EXCEEDED", { status: 403 }), new OtherResponse(readable)];
+  const response = await client.call("salesforce/acme", { retries: { base: 1 } }, () => answers.shift());
+  assert(response instanceof OtherResponse);
+  assert.deepEqual([response.status, cluster.held.size], [200, 1]);
+  void new Response("contact").body.pipeTo(writable);
+  assert.equal(await response.text(), "contact");
+  await until(isFree);
+});
+
+test("a stream in a field that cannot be set costs no result", async () => {
+  class Download {
+    #body = new Response("contact").body;
+
+    get body() {
+      return this.#body;
+    }
+  }
+  for (const value of [new Download(), Object.freeze({ body: new Response("contact").body })]) {
+    const { body } = await client.call("hubspot/acme", () => value);
+    assert.equal(await new Response(body).text(), "contact");
+    await until(isFree);
+  }
+});
+
+test("a response of another realm is read", async () => {
+  const answers = [runInNewContext(`({ status: 403, data: { code: "REQUEST_LIMIT_EXCEEDED" } })`), { status: 200 }];
+  const { status } = await client.call("salesforce/acme", { retries: { base: 1 } }, () => answers.shift());
+  assert.equal(status, 200);
+});
