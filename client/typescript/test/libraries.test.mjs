@@ -67,3 +67,16 @@ test("a response of another realm is read", async () => {
   const { status } = await client.call("salesforce/acme", { retries: { base: 1 } }, () => answers.shift());
   assert.equal(status, 200);
 });
+
+test("a mistake in the program is not taken for a broken connection", async () => {
+  const api = {};
+  const options = { idempotent: true, retries: { base: 1, tries: 2 } };
+  await assert.rejects(
+    client.call("hubspot/acme", options, () => api.fetchContact()),
+    TypeError,
+  );
+  assert.deepEqual([cluster.count("AcquirePermit"), cluster.told.get("p1").outcome], [1, "OUTCOME_UNKNOWN"]);
+  assert(isFree());
+  await assert.rejects(client.call("hubspot/acme", () => Promise.reject(new TypeError("fetch failed"))));
+  assert.equal(cluster.told.get("p2").outcome, "OUTCOME_TIMEOUT");
+});

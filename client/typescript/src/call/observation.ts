@@ -19,6 +19,10 @@ export type Observation =
 const BROKEN =
   /^(ECONNRESET|ECONNABORTED|EPIPE|ETIMEDOUT|ERR_NETWORK|ERR_STREAM_PREMATURE_CLOSE|UND_ERR_|ConnectionClosed)/;
 
+/** How the `fetch` of Node, Deno, browsers and React Native begins its messages. A mistake in the program is a TypeError, too. */
+const FETCH_FAILED =
+  /^(fetch failed|error sending request|failed to fetch|networkerror |network (error|connection|request)|load failed)/i;
+
 /** Of what a call returned. What {@link Permit.answered} was given goes first. */
 export async function observeValue(value: unknown, permit: Permit, readBody: boolean): Promise<Observation> {
   const answer = (await permit.told.answer) ?? (await readAnswer(value, {}, readBody));
@@ -42,7 +46,7 @@ export function responseOf(error: unknown): ResponseLike | undefined {
 function isBroken(error: unknown): boolean {
   if (BROKEN.test(systemCode(error) ?? "")) return true;
   if (!(error instanceof Error)) return false;
-  const isOfFetch = error instanceof TypeError && /fetch|network|load failed/i.test(error.message);
+  const isOfFetch = error instanceof TypeError && FETCH_FAILED.test(error.message);
   return isOfFetch || error.name === "TimeoutError" || error.name === "AbortError";
 }
 
