@@ -80,3 +80,10 @@ test("a mistake in the program is not taken for a broken connection", async () =
   await assert.rejects(client.call("hubspot/acme", () => Promise.reject(new TypeError("fetch failed"))));
   assert.equal(cluster.told.get("p2").outcome, "OUTCOME_TIMEOUT");
 });
+
+test("a task fails with a response of got or undici that has the status of an error", async () => {
+  const { done, dead } = await client.pipeline("hubspot/acme", [200, 404, 500], {}, (_, statusCode) => ({
+    statusCode,
+  }));
+  assert.deepEqual({ done, dead }, { done: 1, dead: 2 });
+});

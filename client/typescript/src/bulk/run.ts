@@ -4,7 +4,7 @@ import { call } from "../call/call.js";
 import { type CallOptions, PATIENCE_OF_WORK, rulesOf } from "../call/options.js";
 import type { Context } from "../context.js";
 import { OutcomeUnknown, TollgateError, Unavailable } from "../errors.js";
-import { isResponse } from "../permit/answer.js";
+import { statusOf } from "../permit/answer.js";
 import type { Permit } from "../permit/permit.js";
 import type { PipelineOptions, Progress, TaskWork } from "./tasks.js";
 
@@ -116,7 +116,7 @@ export class Run<Task> {
     try {
       const rules = { ...rulesOf({ ...this.#common, ...own }), until: this.#stop.signal };
       const { value, limited } = await call(this.#context, this.#resource, rules, work);
-      const isRefused = isResponse(value) && value.status >= 400;
+      const isRefused = (statusOf(value) ?? 0) >= 400;
       if (limited || isRefused) failure = { error: limited ?? value };
     } catch (error) {
       failure = { error };
