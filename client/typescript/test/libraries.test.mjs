@@ -1,5 +1,6 @@
 // Responses and errors as other HTTP libraries make them.
 import assert from "node:assert/strict";
+import { Readable } from "node:stream";
 import { afterEach, beforeEach, test } from "node:test";
 import { runInNewContext } from "node:vm";
 import { Client } from "tollgate-client";
@@ -86,4 +87,18 @@ test("a task fails with a response of got or undici that has the status of an er
     statusCode,
   }));
   assert.deepEqual({ done, dead }, { done: 1, dead: 2 });
+});
+
+test("large responses that the tasks of a pipeline return keep no slot", async () => {
+  cluster.slots = 1;
+  const large = () => Readable.from(Array(64).fill(Buffer.alloc(1 << 16)), { objectMode: false });
+  const answers = [new Response(Readable.toWeb(large())), { status: 200, data: large() }];
+  const { done } = await client.pipeline(
+    "hubspot/acme",
+    answers,
+    { maxWait: 10_000, patience: 0 },
+    (_, answer) => answer,
+  );
+  assert.equal(done, 2);
+  await until(isFree);
 });

@@ -1,6 +1,7 @@
 // A pipeline at work.
 import { follow, onAbort, unlessAborted } from "../abort.js";
 import { call } from "../call/call.js";
+import { drain } from "../call/held.js";
 import { type CallOptions, PATIENCE_OF_WORK, rulesOf } from "../call/options.js";
 import type { Context } from "../context.js";
 import { OutcomeUnknown, TollgateError, Unavailable } from "../errors.js";
@@ -115,9 +116,10 @@ export class Run<Task> {
     let failure: { error: unknown } | undefined;
     try {
       const rules = { ...rulesOf({ ...this.#common, ...own }), until: this.#stop.signal };
-      const { value, limited } = await call(this.#context, this.#resource, rules, work);
+      const { value, limited, isHeld } = await call(this.#context, this.#resource, rules, work);
       const isRefused = (statusOf(value) ?? 0) >= 400;
       if (limited || isRefused) failure = { error: limited ?? value };
+      else if (isHeld) drain(value);
     } catch (error) {
       failure = { error };
       if (tries === 0 && this.#isForAll(error)) this.#fail(error);

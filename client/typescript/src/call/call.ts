@@ -19,6 +19,8 @@ import { answerOf, type Tried, tryOnce, type Work } from "./try.js";
 export interface Returned<T> {
   value: T;
   limited?: Limited;
+  /** A stream in the value holds the permit until it has ended. */
+  isHeld?: boolean;
 }
 
 /** Makes a call until there is nothing more to try. What `work` threw last is thrown as it is. */
@@ -66,7 +68,7 @@ async function tryWith<T>(
   const endedAt = now();
   const isHeld = !sharing && (signals.length > 0 || permit.slots.length > 0);
   const streamed = isHeld ? untilStreamed(permit, rules, tried, end) : undefined;
-  if (streamed) return { returned: streamed };
+  if (streamed) return { returned: { ...streamed, isHeld } };
 
   const settled = settle(context, permit, rules, tried, sharing).finally(end);
   if (signals.some((signal) => signal.aborted) && "error" in tried) {
