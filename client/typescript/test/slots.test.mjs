@@ -134,6 +134,15 @@ test("a release never fails", async (t) => {
     await (await client.permit("hubspot/acme")).release(spent);
     assert(isFree());
   }
+  for (const [outcome, sent] of [
+    ["success", "OUTCOME_UNKNOWN"],
+    [200, "OUTCOME_UNKNOWN"],
+    ["not_sent", "OUTCOME_NOT_SENT"],
+  ]) {
+    const permit = await client.permit("hubspot/acme");
+    await permit.release({ outcome });
+    assert.equal(cluster.told.get(permit.id).outcome, sent);
+  }
   cluster.faults = [
     { method: "ReleasePermit", fault: { reason: "INVALID_FIELD", code: "invalid_argument", status: 400 } },
   ];

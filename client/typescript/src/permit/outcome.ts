@@ -5,6 +5,16 @@
  */
 export type Outcome = "ok" | "throttled" | "client-error" | "server-error" | "not-sent" | "timeout" | "unknown";
 
+export const OUTCOMES: Outcome[] = [
+  "ok",
+  "throttled",
+  "client-error",
+  "server-error",
+  "not-sent",
+  "timeout",
+  "unknown",
+];
+
 export const toWireOutcome = (outcome: Outcome): string => `OUTCOME_${outcome.toUpperCase().replace("-", "_")}`;
 
 export function outcomeOf(status: number): Outcome {

@@ -1,11 +1,11 @@
 // Ending permits, and reporting what vendors answered.
-import { checkCost, isGiven } from "../check.js";
+import { checkCost, isGiven, shown } from "../check.js";
 import type { Caller } from "../cluster/caller.js";
 import { InvalidRequest, type TollgateError } from "../errors.js";
 import { warn } from "../log.js";
 import { type FeedbackResponse, fromDuration, type ReleaseResponse, toBase64, toDuration } from "../wire.js";
 import { type Answer, toFeedback } from "./answer.js";
-import { type Outcome, toWireOutcome } from "./outcome.js";
+import { OUTCOMES, type Outcome, toWireOutcome } from "./outcome.js";
 
 /** How long it is tried to end a permit without a lease, or to report an answer, and how long anybody waits for that. */
 export const RELEASE_DEADLINE = 5_000;
@@ -51,11 +51,12 @@ export interface CallOf {
 export async function endPermit(
   caller: Caller,
   call: CallOf & { permitId: string },
-  ending: Ending,
+  given: Ending,
   deadline = RELEASE_DEADLINE,
 ): Promise<Understood | undefined> {
+  const ending = { ...given, ...checked(given), outcome: checkedOutcome(given.outcome) };
   try {
-    return await release(caller, call.permitId, { ...ending, ...checked(ending) }, deadline);
+    return await release(caller, call.permitId, ending, deadline);
   } catch (error) {
     try {
       const { reason = "" } = error as Partial<TollgateError>;
@@ -71,6 +72,15 @@ export async function endPermit(
 }
 
 const messageOf = (error: unknown): string => (error instanceof Error ? error.message : String(error));
+
+/** A wrong outcome must not keep the slot. Spellings of the API, such as `not_sent`, are as good. */
+function checkedOutcome(outcome: Outcome | undefined): Outcome | undefined {
+  if (!outcome) return undefined;
+  const known = OUTCOMES.find((each) => each === String(outcome).toLowerCase().replace("_", "-"));
+  if (!known)
+    warn("outcome", `outcome must be one of ${OUTCOMES.join(", ")}, not ${shown(outcome)}: it counts as unknown`);
+  return known ?? "unknown";
+}
 
 /** What the call spent, without what nobody can count. */
 function checked({ cost, amounts }: Spent): Spent {
