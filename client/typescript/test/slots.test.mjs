@@ -199,6 +199,16 @@ test("a close gives back what is held, and lets calls end", async () => {
   await (await client.permit("hubspot/acme")).release();
 });
 
+test("a close reports what the vendor answered, and its permits cannot be used any more", async () => {
+  const permit = await client.permit("hubspot/acme");
+  permit.answered({ status: 429, headers: { "retry-after": "7" } }, { cost: 3 });
+  await client.close();
+  const { feedback, cost } = cluster.told.get(permit.id);
+  assert.deepEqual([feedback?.status, cost, permit.isHeld, permit.isUsable], [429, 3, false, false]);
+  await permit.release();
+  assert.equal(cluster.count("ReportFeedback"), 0);
+});
+
 test("signals that live long gather nothing", async () => {
   const { url } = await vendor(says(200, "ok"));
   const shutdown = new AbortController();

@@ -50,6 +50,12 @@ export class Lease {
     clearTimeout(this.#timer);
   }
 
+  /** The slots are not held any more. */
+  end(): void {
+    this.stop();
+    this.#endsAt = 0;
+  }
+
   #renewAt(time: number): void {
     if (this.#isStopped) return;
     this.#timer = backgroundTimer(() => void this.#keep(now() - time >= LATE), time - now());
@@ -89,8 +95,7 @@ export class Lease {
 
   #lose(why: string): void {
     if (this.#isStopped) return;
-    this.stop();
-    this.#endsAt = 0;
+    this.end();
     const message = `the permit is lost, and its slot may be another's: stop the call, and ask for a new permit (${why})`;
     this.#onLost(new LeaseLost("LEASE_LOST", message, { isTemporary: true }));
   }

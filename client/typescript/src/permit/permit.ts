@@ -35,6 +35,12 @@ export interface ReleaseOptions extends Spent {
   outcome?: Outcome;
 }
 
+/** What {@link Permit.answered} was given. */
+interface Told {
+  answer: Promise<Answer | undefined> | undefined;
+  spent: Spent;
+}
+
 /** Stops the renewals of permits that nobody has any more, nor their signals: their slots come back with their leases. */
 const forgotten = new FinalizationRegistry<() => void>((forget) => forget());
 
@@ -64,8 +70,7 @@ export class Permit {
   #held: Held | undefined;
   #forget: (() => void) | undefined;
   #response: unknown;
-  #answer: Promise<Answer | undefined> | undefined;
-  #spent: Spent = {};
+  readonly #told: Told = { answer: undefined, spent: {} };
   #released: Promise<Understood | undefined> | undefined;
 
   /** @internal The times in the grant count from `from`. */
@@ -122,13 +127,13 @@ export class Permit {
       const message = `permit ${this.id} was released: ask for a permit for each call, and tell the response before the release`;
       throw new Conflict("PERMIT_ENDED", message);
     }
-    if (this.#answer && this.#response !== response) {
+    if (this.#told.answer && this.#response !== response) {
       warn("shared permit", `several calls to ${this.resource} were made with one permit: ask for one for each call`);
     }
     const { cost, amounts, ...rest } = details;
     this.#response = response;
-    this.#answer = readAnswer(response, rest).catch(() => undefined);
-    this.#spent = { cost, amounts };
+    this.#told.answer = readAnswer(response, rest).catch(() => undefined);
+    this.#told.spent = { cost, amounts };
     return response;
   }
 
@@ -137,8 +142,8 @@ export class Permit {
    * changes nothing when it is repeated. What takes longer than 5 s goes on in the background.
    */
   async release(options: ReleaseOptions = {}): Promise<Understood | undefined> {
-    const answer = this.#answer && (await this.#answer);
-    return within(RELEASE_DEADLINE, this.end({ answer, ...this.#spent, ...options }));
+    const answer = this.#told.answer && (await this.#told.answer);
+    return within(RELEASE_DEADLINE, this.end({ answer, ...this.#told.spent, ...options }));
   }
 
   /** Leaves the permit to others who know its id. It is neither renewed nor released here any more. */
@@ -152,8 +157,8 @@ export class Permit {
   }
 
   /** @internal What {@link answered} was given. */
-  get told(): { answer: Promise<Answer | undefined> | undefined; spent: Spent } {
-    return { answer: this.#answer, spent: this.#spent };
+  get told(): Told {
+    return this.#told;
   }
 
   /** @internal Whether it was released, or left to its lease. */
@@ -199,11 +204,17 @@ export class Permit {
 
   /** Nothing here may refer to the permit or to its signal, so that they can be forgotten. */
   #keepLease(from: number, span: number): void {
-    const [caller, holdings, call, { lease: wanted }] = [this.#caller, this.#holdings, this.call, this.#options];
+    const [caller, holdings, call, told] = [this.#caller, this.#holdings, this.call, this.#told];
+    const { lease: wanted, vendor } = this.#options;
     const stop = new WeakRef(this.#stop);
     const giveBack = () => {
-      letGo();
-      void holdings.run(endPermit(caller, call, { outcome: "unknown" }));
+      forget();
+      lease.end();
+      const end = (answer?: Answer) =>
+        endPermit(caller, call, { answer, vendor, ...told.spent, outcome: answer ? undefined : "unknown" });
+      void holdings.run(told.answer?.then(end) ?? end());
+      // The answer counts once, also if the program releases the permit afterwards.
+      told.answer = undefined;
     };
     const held: Held = { giveBack, isUnderWay: false };
     const forget = holdings.add(held);
