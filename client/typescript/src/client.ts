@@ -9,7 +9,7 @@ import { type CallOptions, rulesOf } from "./call/options.js";
 import { type Invalidated, invalidate, type ShareOptions, share } from "./call/share.js";
 import type { Work } from "./call/try.js";
 import { type Match, type Provider, type WaterfallOptions, waterfall } from "./call/waterfall.js";
-import { checkOptions, checkTime, shown } from "./check.js";
+import { checkOptions, checkTime, isGiven, shown } from "./check.js";
 import { Caller } from "./cluster/caller.js";
 import type { Channel } from "./cluster/exchange.js";
 import type { Http2 } from "./cluster/http2.js";
@@ -89,6 +89,8 @@ export class Client {
   call<T>(resource: string, options: CallOptions, work: Work<T>): Promise<T>;
   async call<T>(resource: string, options: CallOptions | Work<T>, work?: Work<T>): Promise<T> {
     const [given, make] = typeof options === "function" ? [{}, options] : [options, work];
+    if (typeof options === "function" && isGiven(work))
+      throw invalid("options", "must come before the function: call(resource, options, work)");
     if (typeof make !== "function") throw invalid("work", "must be a function that makes the call");
     const { value, limited } = await call(this.#context, named(resource), rulesOf(given), make);
     if (limited) throw limited;

@@ -145,7 +145,12 @@ export class FakeCluster {
       }
       const { reason, code = "unavailable", retryDelay, fieldViolations: [wrong] = [] } = reply;
       const number = { invalid_argument: 3, not_found: 5, failed_precondition: 9 }[code] ?? 14;
-      const error = { code: number, message: wrong?.description ?? reason, reason, field: wrong?.field };
+      const error = {
+        code: number,
+        message: wrong ? `${wrong.field}: ${wrong.description}` : reason,
+        reason,
+        field: wrong?.field,
+      };
       const answered = { acquire: "acquired", renew: "renewed", release: "released" }[kind];
       const told = reason ? { error: { ...error, retryAfter: retryDelay } } : { [answered]: reply };
       frame({ answers: [{ id: String(call.id), ...told }] });

@@ -1,7 +1,9 @@
 // A drop-in for `fetch` that keeps to limits.
-import { checkOptions } from "../check.js";
+import { checkOptions, isGiven } from "../check.js";
 import type { Context } from "../context.js";
+import { invalid } from "../errors.js";
 import type { Permit } from "../permit/permit.js";
+import { toAcquireRequest } from "../permit/request.js";
 import { call } from "./call.js";
 import { type CallOptions, rulesOf } from "./options.js";
 
@@ -28,7 +30,10 @@ export function limitedFetch(
   checkOptions(given);
   const { headers: added, ...options } = given;
   // A wrong option is refused here, and not at the first request.
-  rulesOf(options);
+  toAcquireRequest(resource, rulesOf(options).permit);
+  if (isGiven(added) && typeof added !== "function") {
+    throw invalid("headers", "must be a function of the permit, such as () => ({ authorization })");
+  }
   return async (input, init) => {
     const request = input instanceof Request ? input : undefined;
     const headers = new Headers(init?.headers ?? request?.headers);

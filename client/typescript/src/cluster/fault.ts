@@ -139,9 +139,10 @@ export class Fault {
 
   /** What a node answered to one call of a stream. */
   static ofCall({ code = 0, message = "", reason = "", field, retryAfter }: CallError): Fault {
-    const violations = field ? [{ field, description: message }] : undefined;
+    const description = message.startsWith(`${field}: `) ? message.slice(`${field}: `.length) : message;
+    const violations = field ? [{ field, description }] : undefined;
     const said = { reason, retryAfter: fromDuration(retryAfter), violations, code: CODES[code] };
-    return new Fault(verdictOf(0, reason, true), `${field ? `${field}: ` : ""}${message}${hintTo(reason)}`, said);
+    return new Fault(verdictOf(0, reason, true), `${field ? `${field}: ` : ""}${description}${hintTo(reason)}`, said);
   }
 
   /** Something else than a node answered. */

@@ -22,6 +22,9 @@ const LATE_MIN = 4;
 const LATE_PAUSE = 50;
 const LATE_PAUSE_MAX = 1_000;
 
+/** A shorter lease was probably meant in seconds, and may be over when its permit arrives. */
+const LEASE_SHORT = 250;
+
 /** The result of another's call. */
 export interface SharedResult {
   bytes: Uint8Array;
@@ -67,7 +70,7 @@ export class Asking {
       if (decision.isUsable && !this.#signal?.aborted) return decision;
       const next = this.#giveBack(decision, late);
       if (next) return next;
-      const cause = causeOfLate();
+      const cause = causeOfLate(this.#options.lease);
       if (late >= LATE_MIN && now() >= this.#endsAt) {
         throw new TollgateError("TOO_LATE", `permits come too late to be used: ${cause}`, { isTemporary: true });
       }
@@ -157,7 +160,8 @@ export class Asking {
   };
 }
 
-function causeOfLate(): string {
+function causeOfLate(lease: number | undefined): string {
+  if (isGiven(lease) && lease < LEASE_SHORT) return `the lease is only ${lease} ms: give a longer one, in milliseconds`;
   const blocked = blockedFor();
   const remedy = "define a longer dispatch_tolerance for the resource, below half of its shortest window";
   if (blocked === 0) return `the cluster or the network is slow; else ${remedy}`;

@@ -1,0 +1,45 @@
+// Ordinary mistakes are refused at once, with the cure.
+import assert from "node:assert/strict";
+import { afterEach, beforeEach, test } from "node:test";
+import { Client } from "tollgate-client";
+import { FakeCluster, until } from "./fake.mjs";
+
+let cluster;
+let client;
+beforeEach(async () => {
+  cluster = await FakeCluster.start(1);
+  client = new Client({ nodes: cluster.nodes });
+});
+afterEach(() => cluster.stop());
+
+test("options after the function are not ignored", async () => {
+  await assert.rejects(
+    client.call("hubspot/acme", () => 1, { cost: 5 }),
+    /options: must come before the function/,
+  );
+});
+
+test("wrong options of fetch are refused before its first request", () => {
+  assert.throws(() => client.fetch("hubspot/acme", { headers: { authorization: "a" } }), /headers: must be a function/);
+  assert.throws(() => client.fetch("hubspot/acme", { maxWait: Number.NaN }), /maxWait/);
+});
+
+test("a lease that was meant in seconds is named", async (t) => {
+  t.mock.method(console, "warn", () => undefined);
+  cluster.lease = 0;
+  await assert.rejects(client.permit("hubspot/acme", { lease: 30 }), /the lease is only 30 ms/);
+});
+
+test("a field that a node refuses on a stream is named once", async () => {
+  await until(async () => {
+    await (await client.permit("hubspot/acme")).release();
+    return cluster.messages.length > 0;
+  });
+  const violations = [{ field: "cost", description: "must be at most 190" }];
+  const fault = { reason: "INVALID_FIELD", code: "invalid_argument", fieldViolations: violations };
+  cluster.faults = [{ method: "AcquirePermit", fault }];
+  await assert.rejects(client.permit("hubspot/acme", { cost: 1_000 }), {
+    message: "cost: must be at most 190",
+    violations,
+  });
+});
