@@ -131,7 +131,7 @@ export class Client {
 
   /**
    * Does each task of an iterable under a permit, many at once, urgent ones first. A task is done when `work` returns, unless it returns a response with a
-   * status from 400 on. Read what you need of a response in `work`: the rest is dropped. Tasks that fail for good go to `deadLetters`.
+   * status from 400 on. Tasks that fail for good go to `deadLetters`.
    */
   async pipeline<Task>(
     resource: string,

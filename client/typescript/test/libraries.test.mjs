@@ -92,7 +92,7 @@ test("a task fails with a response of got or undici that has the status of an er
 test("large responses that the tasks of a pipeline return keep no slot", async () => {
   cluster.slots = 1;
   const large = () => Readable.from(Array(64).fill(Buffer.alloc(1 << 16)), { objectMode: false });
-  const answers = [new Response(Readable.toWeb(large())), { status: 200, data: large() }];
+  const answers = [1, 2].map(() => new Response(Readable.toWeb(large())));
   const { done } = await client.pipeline(
     "hubspot/acme",
     answers,

@@ -1,11 +1,10 @@
 // A pipeline at work.
 import { follow, onAbort, unlessAborted } from "../abort.js";
 import { call } from "../call/call.js";
-import { drain } from "../call/held.js";
 import { type CallOptions, PATIENCE_OF_WORK, rulesOf } from "../call/options.js";
 import type { Context } from "../context.js";
 import { OutcomeUnknown, TollgateError, Unavailable } from "../errors.js";
-import { statusOf } from "../permit/answer.js";
+import { isFetched, statusOf } from "../permit/answer.js";
 import type { Permit } from "../permit/permit.js";
 import type { PipelineOptions, Progress, TaskWork } from "./tasks.js";
 
@@ -119,7 +118,8 @@ export class Run<Task> {
       const { value, limited, isHeld } = await call(this.#context, this.#resource, rules, work);
       const isRefused = (statusOf(value) ?? 0) >= 400;
       if (limited || isRefused) failure = { error: limited ?? value };
-      else if (isHeld) drain(value);
+      // Nobody else gets this response, and it holds its slot until it is read.
+      else if (isHeld && isFetched(value)) void value.body?.pipeTo(new WritableStream()).catch(() => undefined);
     } catch (error) {
       failure = { error };
       if (tries === 0 && this.#isForAll(error)) this.#fail(error);

@@ -18,9 +18,6 @@ type Ended = (isForgotten?: boolean) => void;
 interface EventStream {
   once(event: string, listener: () => void): unknown;
   destroy?: () => void;
-  resume?: () => void;
-  /** Null: nobody has begun to read it. */
-  readableFlowing?: boolean | null;
   destroyed?: boolean;
   readableEnded?: boolean;
   /** Of a message of HTTP: all of it was received, though perhaps not read. */
@@ -58,24 +55,12 @@ export function untilEndOf<T>(value: T, ended: Ended): { value: T } | undefined 
 
 /** Has the vendor stop a response that nobody will read. */
 export function discard(value: unknown): void {
-  for (const stream of streamsIn(value)) {
+  if (!isObject(value)) return;
+  const { data, body } = value as { data?: unknown; body?: unknown };
+  for (const stream of [value, data, body]) {
     if (isOpen(stream) && !stream.locked) void stream.cancel().catch(() => undefined);
     else if (hasEvents(stream)) stream.destroy?.();
   }
-}
-
-/** Reads a response to its end that nobody else gets, so that its slot is free when the vendor is done. */
-export function drain(value: unknown): void {
-  for (const stream of streamsIn(value)) {
-    if (isOpen(stream)) void stream.pipeTo(new WritableStream()).catch(() => undefined);
-    else if (hasEvents(stream) && stream.readableFlowing === null) stream.resume?.();
-  }
-}
-
-function streamsIn(value: unknown): unknown[] {
-  if (!isObject(value)) return [];
-  const { body } = value as { body?: unknown };
-  return [value, isOpen(body) || hasEvents(body) ? body : (value as { data?: unknown }).data];
 }
 
 const isOpen = (value: unknown): value is ReadableStream<Uint8Array> =>
