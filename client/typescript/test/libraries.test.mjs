@@ -102,3 +102,16 @@ test("large responses that the tasks of a pipeline return keep no slot", async (
   assert.equal(done, 2);
   await until(isFree);
 });
+
+test("a large response that breaks off while nobody reads it keeps no slot", async () => {
+  let source;
+  const start = (controller) => {
+    source = controller;
+    source.enqueue(new Uint8Array(2 << 20));
+  };
+  const response = await client.call("hubspot/acme", () => new Response(new ReadableStream({ start })));
+  await new Promise(setImmediate);
+  source.error(new Error("aborted"));
+  await until(isFree);
+  await assert.rejects(response.text(), /aborted/);
+});

@@ -113,6 +113,8 @@ function heldIterable<T extends AsyncIterable<unknown>>(values: T, ended: Ended)
 
 function heldStream(stream: ReadableStream<Uint8Array>, ended: Ended): ReadableStream<Uint8Array> {
   const reader = stream.getReader();
+  // A call that is aborted or breaks off has ended, also while nobody reads it.
+  reader.closed.catch(() => ended());
   const source = {
     async pull(controller: ReadableStreamDefaultController<Uint8Array>) {
       try {
