@@ -28,19 +28,25 @@ func readAnswer(response *http.Response, request *Request) *feedback {
 	size := 0
 	add := func(name string, values []string) {
 		value := strings.Join(values, ", ")
-		size += len(name) + len(value)
-		if size <= headersBytesMax && len(said.Headers) < headersMax {
-			said.Headers[name] = value
+		if grown := size + len(name) + len(value); grown <= headersBytesMax && len(said.Headers) < headersMax {
+			said.Headers[name], size = value, grown
 		}
 	}
 	// What says to wait must fit in any case.
 	if waits := response.Header.Values("Retry-After"); len(waits) > 0 {
 		add("retry-after", waits)
 	}
+	// Times in other headers count from the date, as the vendor's clock may be wrong. Alone it says nothing.
+	if date := response.Header.Get("Date"); date != "" {
+		add("date", []string{date})
+	}
 	for name, values := range response.Header {
 		if name := strings.ToLower(name); name != "retry-after" && marks.MatchString(name) {
 			add(name, values)
 		}
+	}
+	if len(said.Headers) == 1 {
+		delete(said.Headers, "date")
 	}
 	if (response.StatusCode >= 400 || request.ReadBody) && response.Body != nil {
 		start, _ := io.ReadAll(io.LimitReader(response.Body, bodyMax+1))

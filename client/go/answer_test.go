@@ -1,7 +1,10 @@
 package tollgate
 
 import (
+	"maps"
 	"net/http"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 )
@@ -21,6 +24,21 @@ func TestRetryAfterInAllItsForms(t *testing.T) {
 		response := &http.Response{Header: http.Header{"Retry-After": wanted.headers, "Date": {at(0)}}}
 		if told := retryAfter(response); told != time.Duration(wanted.seconds*float64(time.Second)) {
 			t.Error(wanted.headers, told)
+		}
+	}
+}
+
+func TestTheDateGoesWithWhatAResponseSaysOfLimits(t *testing.T) {
+	for wanted, header := range map[string]http.Header{
+		"date x-ratelimit-reset": {"Date": {"now"}, "X-Ratelimit-Reset": {"1700000000"}},
+		"date retry-after":       {"Date": {"now"}, "Retry-After": {"7"}},
+		"date x-quota":           {"Date": {"now"}, "X-Quota": {"7"}, "Retry-After": {strings.Repeat("7", headersBytesMax)}},
+		"retry-after":            {"Retry-After": {"7"}},
+		"":                       {"Date": {"now"}, "Server": {"nginx"}},
+	} {
+		said := readAnswer(&http.Response{StatusCode: 403, Header: header}, &Request{})
+		if sent := strings.Join(slices.Sorted(maps.Keys(said.Headers)), " "); sent != wanted {
+			t.Errorf("%q instead of %q", sent, wanted)
 		}
 	}
 }
