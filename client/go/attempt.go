@@ -36,8 +36,8 @@ type call struct {
 func (c *Client) try(ctx context.Context, call *call, ends time.Time, patience time.Duration, answer any) (string, *fault) {
 	if call.acquire != nil {
 		asked := call.acquire
-		line := line{asked.Resource, asked.Operation, asked.Consumer, asked.Subject, asked.Key, asked.Priority}
-		if !c.gate.enter(ctx, line, call.began.Add(max(call.wait, tryTimeout))) {
+		line := line{group{asked.Resource, asked.Priority}, asked.Operation, asked.Consumer, asked.Subject, asked.Key}
+		if !c.gate.enter(ctx, line, call.began, call.began.Add(max(call.wait, tryTimeout))) {
 			return "", &fault{verdict: unsent}
 		}
 		defer c.gate.leave(line)

@@ -2,27 +2,37 @@ package tollgate
 
 import (
 	"context"
+	"slices"
+	"sort"
 	"sync"
 	"time"
 )
 
-// resourceShare: of so many places, a resource whose requests wait for long takes one part, so that those for other resources are still asked.
-const resourceShare = 4
+// lineShare: of so many places, a line takes one, so that other lines of its group are still asked.
+const lineShare = 4
 
-// gate bounds how many requests for permits are with the cluster at a time. The others wait here, first come first served, and cost only memory.
+// gate bounds how many requests for permits are with the cluster at a time. The others wait here, first come first served, and cost only memory. A
+// request waits first in its line, and then in its group.
 type gate struct {
 	mutex  sync.Mutex
 	places int
 	taken  int
-	// waiting are in the lines, those that have given up included.
+	// waiting are in the groups, those that have given up included.
 	waiting int
 	lines   map[line]*queue
+	groups  map[group]*queue
 }
 
-// line are requests that wait behind one another. Urgent requests never wait behind others.
+// group takes no more places than it leaves free, so other resources and more urgent requests always find room.
+type group struct {
+	resource string
+	priority Priority
+}
+
+// line are requests that the same limits hold up.
 type line struct {
-	resource, operation, consumer, subject, key string
-	priority                                    Priority
+	group
+	operation, consumer, subject, key string
 }
 
 type queue struct {
@@ -31,29 +41,31 @@ type queue struct {
 }
 
 type place struct {
-	isReady   chan struct{}
-	isGivenUp bool
+	began                time.Time
+	isReady              chan struct{}
+	isInGroup, isGivenUp bool
 }
 
-func newGate() *gate { return &gate{places: requestsMax, lines: map[line]*queue{}} }
+func newGate() *gate {
+	return &gate{places: requestsMax, lines: map[line]*queue{}, groups: map[group]*queue{}}
+}
 
-// enter waits for a place until a deadline. If it returns true, call leave afterwards.
-func (g *gate) enter(ctx context.Context, line line, until time.Time) bool {
+// enter waits for a place until a deadline. If it returns true, call leave afterwards. A request that is repeated keeps its turn by when it began.
+func (g *gate) enter(ctx context.Context, line line, began, until time.Time) bool {
 	g.mutex.Lock()
-	queued := g.lines[line]
-	if queued == nil {
-		queued = &queue{}
-		g.lines[line] = queued
-	}
-	if len(queued.waiting) == 0 && g.hasRoom(queued) {
+	own, shared := queueOf(g.lines, line), queueOf(g.groups, line.group)
+	if len(own.waiting)+len(shared.waiting) == 0 && g.lineHasRoom(own) && g.groupHasRoom(shared) {
+		own.taken++
+		shared.taken++
 		g.taken++
-		queued.taken++
 		g.mutex.Unlock()
 		return true
 	}
-	mine := &place{isReady: make(chan struct{})}
-	queued.waiting = append(queued.waiting, mine)
-	g.waiting++
+	mine := &place{began: began, isReady: make(chan struct{})}
+	turn := sort.Search(len(own.waiting), func(i int) bool { return own.waiting[i].began.After(began) })
+	own.waiting = slices.Insert(own.waiting, turn, mine)
+	g.advance(line, own)
+	g.admit()
 	g.mutex.Unlock()
 	late := time.NewTimer(time.Until(until))
 	defer late.Stop()
@@ -65,24 +77,30 @@ func (g *gate) enter(ctx context.Context, line line, until time.Time) bool {
 	}
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	mine.isGivenUp = true
 	select {
 	case <-mine.isReady:
 		return true
 	default:
-		return false
 	}
+	mine.isGivenUp = true
+	if mine.isInGroup {
+		own.taken--
+		g.advance(line, own)
+	}
+	return false
 }
 
 func (g *gate) leave(line line) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	queued := g.lines[line]
-	queued.taken--
+	own, shared := g.lines[line], g.groups[line.group]
+	own.taken--
+	shared.taken--
 	g.taken--
+	g.advance(line, own)
 	g.admit()
-	if queued.taken == 0 && len(queued.waiting) == 0 {
-		delete(g.lines, line)
+	if shared.isEmpty() {
+		delete(g.groups, line.group)
 	}
 }
 
@@ -97,11 +115,29 @@ func (g *gate) widen(places int) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	g.places = places
+	for line, own := range g.lines {
+		g.advance(line, own)
+	}
 	g.admit()
 }
 
-func (g *gate) hasRoom(queued *queue) bool {
-	return g.taken < g.places && queued.taken < g.places/resourceShare
+func (g *gate) lineHasRoom(own *queue) bool     { return own.taken < g.places/lineShare }
+func (g *gate) groupHasRoom(shared *queue) bool { return shared.taken < g.places-g.taken }
+
+// advance moves requests from a line to its group. It needs the lock.
+func (g *gate) advance(line line, own *queue) {
+	for len(own.waiting) > 0 && g.lineHasRoom(own) {
+		if next := own.next(); !next.isGivenUp {
+			own.taken++
+			next.isInGroup = true
+			shared := queueOf(g.groups, line.group)
+			shared.waiting = append(shared.waiting, next)
+			g.waiting++
+		}
+	}
+	if own.isEmpty() {
+		delete(g.lines, line)
+	}
 }
 
 // admit fills free places. It needs the lock.
@@ -110,16 +146,34 @@ func (g *gate) admit() {
 		return
 	}
 	// Go begins with any of them, so none is left behind.
-	for _, queued := range g.lines {
-		for len(queued.waiting) > 0 && (queued.waiting[0].isGivenUp || g.hasRoom(queued)) {
-			next := queued.waiting[0]
-			queued.waiting = queued.waiting[1:]
+	for group, shared := range g.groups {
+		for len(shared.waiting) > 0 && g.groupHasRoom(shared) {
 			g.waiting--
-			if !next.isGivenUp {
+			if next := shared.next(); !next.isGivenUp {
 				g.taken++
-				queued.taken++
+				shared.taken++
 				close(next.isReady)
 			}
 		}
+		if shared.isEmpty() {
+			delete(g.groups, group)
+		}
 	}
+}
+
+func queueOf[K comparable](queues map[K]*queue, key K) *queue {
+	found := queues[key]
+	if found == nil {
+		found = &queue{}
+		queues[key] = found
+	}
+	return found
+}
+
+func (q *queue) isEmpty() bool { return q.taken == 0 && len(q.waiting) == 0 }
+
+func (q *queue) next() *place {
+	first := q.waiting[0]
+	q.waiting = q.waiting[1:]
+	return first
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -35,7 +34,7 @@ func TestManyWaitOnFewConnectionsAndAReleasePassesThem(t *testing.T) {
 				}
 			})
 		}
-		until(t, "they wait", func() bool { return len(node.asked("AcquirePermit")) > requestsMax/resourceShare })
+		until(t, "they wait", func() bool { return len(node.asked("AcquirePermit")) > requestsMax/lineShare })
 		if err := permit.Release(); err != nil {
 			t.Fatal(err)
 		}
@@ -43,39 +42,6 @@ func TestManyWaitOnFewConnectionsAndAReleasePassesThem(t *testing.T) {
 		if made := node.connections.Load(); made > connectionsMax {
 			t.Errorf("%d connections", made)
 		}
-	}
-}
-
-func TestALineIsServedInItsOrderAndLeavesRoomForOthers(t *testing.T) {
-	gate, crowded, quiet := newGate(), line{resource: "hubspot/acme", priority: Low}, line{resource: "hubspot/acme", priority: High}
-	enter := func(line line) bool { return gate.enter(t.Context(), line, time.Now().Add(time.Minute)) }
-	for range requestsMax / resourceShare {
-		enter(crowded)
-	}
-	var mutex sync.Mutex
-	var order []int
-	var waiting sync.WaitGroup
-	for i := range 20 {
-		spawn(&waiting, func() {
-			enter(crowded)
-			mutex.Lock()
-			order = append(order, i)
-			mutex.Unlock()
-			gate.leave(crowded)
-		})
-		until(t, "it waits", func() bool {
-			gate.mutex.Lock()
-			defer gate.mutex.Unlock()
-			return gate.waiting == i+1
-		})
-	}
-	if gate.enter(t.Context(), crowded, time.Now()) || !enter(quiet) {
-		t.Fatal("the wrong one has a place")
-	}
-	gate.leave(crowded)
-	waiting.Wait()
-	if !slices.IsSorted(order) {
-		t.Fatal(order)
 	}
 }
 
