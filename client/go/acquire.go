@@ -40,6 +40,9 @@ func (c *Client) acquire(ctx context.Context, request Request) (*Permit, *shared
 	if ctx.Err() != nil {
 		return nil, nil, causeOf(ctx)
 	}
+	// Close waits until what was granted meanwhile is on its way back.
+	c.begin()
+	defer c.done()
 	ctx, leave := c.untilClosed(ctx)
 	defer leave()
 	began := time.Now()

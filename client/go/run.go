@@ -114,6 +114,11 @@ func (r *run[T]) do(next queued[T], isPatient bool) {
 	if err == nil {
 		err = end.refused()
 	}
+	if errors.Is(err, ErrClosed) {
+		// Nothing is wrong with the task.
+		end.isInterrupted = true
+		r.cancel(err)
+	}
 	if end.tries == 0 && (isMistakeInAll(err) || p.RequestFor == nil && hasReason(err, "INVALID_FIELD", "RESOURCE_NOT_FOUND", "NOT_PERMITTED")) {
 		// No other task would have a permit, either.
 		r.cancel(err)
@@ -140,7 +145,7 @@ func (r *run[T]) do(next queued[T], isPatient bool) {
 // isMistakeInAll reports whether no request of this client can succeed until its settings are corrected.
 func isMistakeInAll(err error) bool {
 	var failed *Error
-	return hasReason(err, "UNAUTHENTICATED", "CLOSED") || errors.As(err, &failed) && failed.Reason == "UNREACHABLE" && !failed.Temporary
+	return hasReason(err, "UNAUTHENTICATED") || errors.As(err, &failed) && failed.Reason == "UNREACHABLE" && !failed.Temporary
 }
 
 // bury gives up a task.

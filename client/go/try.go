@@ -85,7 +85,7 @@ func (c *callUnderPermit) run(ctx context.Context) (ended, error) {
 		if permit.body != nil {
 			_ = permit.body.Close()
 		}
-		if err := sleep(c.waits, time.Until(answeredAt.Add(pause))); err != nil {
+		if err := c.sleep(time.Until(answeredAt.Add(pause))); err != nil {
 			end.isInterrupted = true
 			return end, err
 		}
@@ -104,10 +104,17 @@ func (c *callUnderPermit) permit(patience *time.Duration) (*Permit, *sharedResul
 		if *patience -= time.Since(began) + rest; *patience <= 0 {
 			return nil, nil, err
 		}
-		if err := sleep(c.waits, rest); err != nil {
+		if err := c.sleep(rest); err != nil {
 			return nil, nil, err
 		}
 	}
+}
+
+// sleep waits before the next request or try. It ends early when the client is closed.
+func (c *callUnderPermit) sleep(wait time.Duration) error {
+	ctx, leave := c.client.untilClosed(c.waits)
+	defer leave()
+	return sleep(ctx, wait)
 }
 
 // restAfter is the wait before the next request after an error; false: waiting does not help.

@@ -1,0 +1,56 @@
+package tollgate
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestCloseEndsThePausesOfCalls(t *testing.T) {
+	node, client := startNode(t)
+	// The pause outlasts the context.
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	ended := make(chan error)
+	go func() {
+		_, err := client.Call(ctx, Request{Resource: "hubspot/acme"}, func(context.Context, *Permit) (*http.Response, error) {
+			return &http.Response{StatusCode: 429, Header: http.Header{"Retry-After": {"60"}}}, nil
+		})
+		ended <- err
+	}()
+	until(t, "it was refused", func() bool { return len(node.asked("ReleasePermit")) == 1 })
+	client.Close()
+	if err := <-ended; !errors.Is(err, ErrClosed) {
+		t.Fatal(err)
+	}
+}
+
+func TestAPipelineHandsItsTasksBackWhenItsClientIsClosed(t *testing.T) {
+	node, client := startNode(t)
+	node.slots = 0
+	pipeline := Pipeline[int]{Client: client, Request: Request{Resource: "hubspot/acme"}, Do: func(context.Context, *Permit, int) error { return nil }}
+	ended := make(chan error)
+	go func() {
+		_, err := pipeline.Run(t.Context(), slices.Values([]int{1, 2, 3}))
+		ended <- err
+	}()
+	until(t, "they wait", func() bool { return len(node.asked("AcquirePermit")) >= 3 })
+	client.Close()
+	if err := <-ended; !errors.Is(err, ErrClosed) || pipeline.Progress().HandedBack != 3 {
+		t.Fatal(err, pipeline.Progress())
+	}
+}
+
+func TestCloseReturnsWhatIsGrantedToSingleRequestsThatWait(t *testing.T) {
+	node, client := startNode(t)
+	node.slots, node.old, node.deaf = 0, true, true
+	go func() { _, _ = client.Acquire(t.Context(), Request{Resource: "hubspot/acme", MaxWait: time.Second}) }()
+	until(t, "it waits", func() bool { return len(node.asked("AcquirePermit")) == 1 })
+	client.Close()
+	if len(node.asked("AcquirePermit")) == 1 {
+		t.Fatal("nobody has asked whether it was granted")
+	}
+}
