@@ -86,7 +86,11 @@ func (c *Client) forward(ctx context.Context, request Request, send Send) (*http
 		return nil
 	}}
 	end, err := made.run(ctx)
-	return response, end, err
+	if err != nil {
+		// The response is that of an earlier try, or broke off.
+		return nil, end, err
+	}
+	return response, end, nil
 }
 
 func (r Request) withDefaults() Request {

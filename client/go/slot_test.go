@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 )
 
@@ -135,5 +136,17 @@ func TestAReleaseAfterThePermitHasEndedReportsTheAnswer(t *testing.T) {
 	permit.Answered(&http.Response{StatusCode: 429})
 	if err := permit.Release(); err != nil || len(node.asked("ReportFeedback")) != 1 {
 		t.Fatal(err)
+	}
+}
+
+func TestATransportReturnsNoResponseWithAnError(t *testing.T) {
+	_, client := startNode(t)
+	broken := mock(func(*http.Request) (*http.Response, error) {
+		return &http.Response{StatusCode: 200, ContentLength: 7, Body: io.NopCloser(iotest.ErrReader(io.ErrClosedPipe))}, nil
+	})
+	transport := &Transport{Client: client, Base: broken, Request: Request{Resource: "hubspot/acme"}}
+	request, _ := http.NewRequest("GET", "http://vendor/", nil)
+	if response, err := transport.RoundTrip(request); response != nil || err == nil {
+		t.Fatal(response, err)
 	}
 }
