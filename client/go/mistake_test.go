@@ -141,3 +141,15 @@ func TestASecretIsNeverInAnError(t *testing.T) {
 		}
 	}
 }
+
+func TestAWrongOutcomeIsNamedAndKeepsNoSlot(t *testing.T) {
+	node, client := startNode(t)
+	permit, err := client.Acquire(t.Context(), Request{Resource: "hubspot/acme"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = permit.ReleaseWith(Ending{Outcome: "success"})
+	if sent := node.asked("ReleasePermit")[0]["outcome"]; !hasReason(err, "INVALID_FIELD") || sent != string(Unknown) {
+		t.Fatal(sent, err)
+	}
+}

@@ -1,7 +1,11 @@
 package tollgate
 
 import (
+	"cmp"
+	"fmt"
 	"net/http"
+	"reflect"
+	"slices"
 	"time"
 )
 
@@ -76,6 +80,12 @@ func (p *Permit) Release() error { return p.ReleaseWith(Ending{}) }
 // ReleaseWith is like Release, and says how the call went.
 func (p *Permit) ReleaseWith(ending Ending) error {
 	message := releaseMessage{Outcome: ending.Outcome, Cost: ending.Cost, Amounts: ending.Amounts, Feedback: p.grant.told()}
+	if !slices.Contains(enums[reflect.TypeFor[Outcome]()], string(ending.Outcome)) {
+		// A wrong outcome must not keep the slot.
+		message.Outcome = Unknown
+		_, err := p.grant.end(message)
+		return cmp.Or[error](err, invalid("Outcome", fmt.Sprintf("there is no %q: use a constant such as tollgate.OK; the permit was released", ending.Outcome)))
+	}
 	_, err := p.grant.end(message)
 	return err
 }
