@@ -46,8 +46,8 @@ func (c *Client) acquire(ctx context.Context, request Request) (*Permit, *shared
 	ctx, leave := c.untilClosed(ctx)
 	defer leave()
 	began := time.Now()
-	for late := 1; ; late++ {
-		permit, shared, err := c.decide(ctx, &request, max(0, request.MaxWait-time.Since(began)))
+	for late, waited := 1, time.Duration(0); ; late, waited = late+1, time.Since(began) {
+		permit, shared, err := c.decide(ctx, &request, waited)
 		if err != nil || shared != nil || permit.Usable() {
 			return permit, shared, err
 		}
@@ -105,16 +105,21 @@ func warnOfLatePermits(cause, resource string) {
 	}
 }
 
-// decide asks until there is a decision.
-func (c *Client) decide(ctx context.Context, request *Request, wait time.Duration) (*Permit, *sharedResult, error) {
-	ends := time.Now().Add(min(wait, Forever/2))
+// decide asks until there is a decision. A request whose permit came too late keeps its turn by what it has waited before.
+func (c *Client) decide(ctx context.Context, request *Request, waited time.Duration) (*Permit, *sharedResult, error) {
+	began, wait := time.Now(), min(max(0, request.MaxWait-waited), Forever/2)
+	ends := began.Add(wait)
+	if wait > 0 {
+		began = began.Add(-min(waited, seniority))
+		wait = ends.Sub(began)
+	}
 	message := &acquireMessage{
 		Resource: request.Resource, Operation: request.Operation, Cost: request.Cost, Amounts: request.Amounts,
 		Consumer: request.Consumer, Subject: request.Subject, Key: request.Key, Priority: request.Priority,
 		MaxWait: optional(min(wait, waitMax)), Lease: optional(request.Lease), Alternatives: request.Alternatives, RequestID: cmp.Or(request.RequestID, newID()),
 		CoalesceKey: request.coalesceKey,
 	}
-	asked := &call{method: "PermitService/AcquirePermit", kind: acquireCall, deadline: deadlineDefault, wait: min(wait, waitMax), acquire: message}
+	asked := &call{method: "PermitService/AcquirePermit", kind: acquireCall, deadline: deadlineDefault, wait: min(wait, waitMax), acquire: message, began: began}
 	asked.message = func(waited time.Duration) any {
 		message.Attempt = asked.tries
 		if asked.wait > 0 {

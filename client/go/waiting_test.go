@@ -106,3 +106,18 @@ func TestALimiterWaitsWithoutAnEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+func TestARequestWhosePermitCameTooLateKeepsItsTurn(t *testing.T) {
+	node, client := startNode(t)
+	node.hasNoRoomYet()
+	node.lease = time.Nanosecond
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	go func() { _, _ = client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Minute}) }()
+	until(t, "it asks again", func() bool { return len(node.asked("AcquirePermit")) > 1 })
+	again := node.asked("AcquirePermit")[1]
+	wait, _ := time.ParseDuration(fmt.Sprint(again["maxWait"]))
+	if waited, _ := time.ParseDuration(fmt.Sprint(again["waitedFor"])); waited == 0 || wait != time.Minute {
+		t.Fatal(again)
+	}
+}
