@@ -39,19 +39,19 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         name: "no-room-for-late-calls",
         what: "A token bucket keeps nothing back for calls that arrive late.",
         checks: &["vendors"],
-        seed: 1,
+        seed: 35,
     },
     SeededBug {
         name: "refusal-holds-all",
         what: "The refusal of one operation holds all calls.",
         checks: &["scopes"],
-        seed: 1,
+        seed: 31,
     },
     SeededBug {
         name: "refusal-holds-nobody",
         what: "The refusal of one operation is forgotten.",
         checks: &["scopes"],
-        seed: 1,
+        seed: 31,
     },
     SeededBug {
         name: "rules-without-the-log",
@@ -107,7 +107,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         checks: &["S1", "S2"],
         seed: 49,
     },
-    SeededBug { name: "lost-wake-up", what: "A release wakes nobody who waits.", checks: &["L3"], seed: 8 },
+    SeededBug { name: "lost-wake-up", what: "A release wakes nobody who waits.", checks: &["L3"], seed: 7 },
     SeededBug {
         name: "double-credit",
         what: "What a release gives back is given back twice.",
@@ -124,7 +124,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         name: "expired-revives",
         what: "A permit lives until its record is gone.",
         checks: &["revival"],
-        seed: 1,
+        seed: 4,
     },
     SeededBug {
         name: "sub-bucket-too-few",
@@ -227,7 +227,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         name: "renewal-shortens",
         what: "A renewal cuts what is left of the lease.",
         checks: &["S4", "S6"],
-        seed: 20,
+        seed: 39,
     },
     SeededBug {
         name: "lag-is-made-up",
