@@ -3951,7 +3951,7 @@ pub struct WorkStep {
     /// As AcquirePermitRequest.key.
     #[prost(string, tag = "7")]
     pub key: ::prost::alloc::string::String,
-    /// How long one call takes, which matters for concurrency limits: 0 to 24 h. Default 1 s.
+    /// How long one call takes, which matters for slots and for short windows: 0 to 24 h. Default 1 s.
     #[prost(message, optional, tag = "8")]
     pub call_duration: ::core::option::Option<::prost_types::Duration>,
 }

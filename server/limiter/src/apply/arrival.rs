@@ -7,14 +7,29 @@
 //! permits that were too old when it came to them. For a while after that, slow calls of the resource count from their end, too. That
 //! costs a part of the rate, but less than the vendor's refusals would.
 
+use super::Limiter;
 use crate::{
-    model::{Anchor, CallOutcome, LimitKind, Span, Stamp},
+    model::{Anchor, CallOutcome, LimitKind, PermitId, Release, Span, Stamp},
     rules::Rules,
     state::{Counters, Permit, ResourceState, terms_of},
 };
 
 /// How long programs count as late after one of them has returned a permit that was too old.
 const LATE_FOR: Span = Span::from_secs(60);
+
+impl Limiter {
+    /// For estimates: ends a permit now, and counts its call as if it were released as served at `ends`.
+    pub(crate) fn release_ahead(&mut self, id: PermitId, ends: Stamp) {
+        if let Some(permit) = self.permits.get(id)
+            && let Some(state) = self.resources.get_mut(&permit.resource)
+        {
+            note_served(state, permit, (self.rules, ends));
+            note_release(state, permit, CallOutcome::Ok, (self.rules, ends));
+        }
+        // A permit that has ended needs no release.
+        let _ = self.release(&Release::with(id, CallOutcome::Unknown));
+    }
+}
 
 /// Whether the vendor has answered the call. After a failure, a proxy or a queue may still be about to deliver it.
 pub(super) fn was_answered(outcome: CallOutcome) -> bool {

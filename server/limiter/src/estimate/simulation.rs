@@ -15,10 +15,7 @@ use super::{
 use crate::{
     Limiter,
     apply::operations,
-    model::{
-        Acquire, CallOutcome, Command, CommandOutcome, Label, Rejection, Release, ResourceName, Scope, Span,
-        Stamp, Work,
-    },
+    model::{Acquire, Command, CommandOutcome, Label, Rejection, ResourceName, Scope, Span, Stamp, Work},
     state::{Permits, ResourceState, Shared},
 };
 
@@ -175,10 +172,10 @@ impl<'a> Simulation<'a> {
                 group.impossible = Some(Impossible { limit: None, problem: rejection.to_string() });
                 return;
             }
-            // A window that opens with its first request stays open for longer while nobody knows whether that arrived.
+            // How long windows count a call depends on when it is served.
             Some(Ok(CommandOutcome::Granted(grant))) => {
-                let served = Command::Release(Release::with(grant.permit, CallOutcome::Ok));
-                self.copy.apply(self.now, &[served], &mut answers);
+                self.copy
+                    .release_ahead(grant.permit, self.now.after(self.on_these_terms(group.call_duration)));
             }
             _ => {}
         }
@@ -193,6 +190,14 @@ impl<'a> Simulation<'a> {
         };
         group.ends_at = group.ends_at.max(self.now.cluster + lasts);
         group.done += calls;
+    }
+
+    /// The time of a call, lengthened as the dispatch tolerance is.
+    fn on_these_terms(&self, call_duration: Span) -> Span {
+        let tolerance = self.original.definition.dispatch_tolerance.0;
+        let lengthened =
+            self.copy.resources.get(self.name).map_or(0, |state| state.definition.dispatch_tolerance.0);
+        Span(call_duration.0.saturating_mul(lengthened.checked_div(tolerance).unwrap_or(1)))
     }
 
     /// Jumps to the next moment at which a group can go on. Returns whether there is one.

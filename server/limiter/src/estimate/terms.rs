@@ -65,12 +65,19 @@ fn join(limit: &mut Limit, subjects: u64) {
     }
 }
 
-/// Enlarges buckets so that each consumer's part of them holds a chunk.
+/// Enlarges buckets so that each consumer's part of them holds a chunk, beside what they keep back for late calls: else every chunk
+/// would wait for that again.
 fn enlarge(terms: &mut Resource, groups: &[CallGroup]) {
     let capacity = |limit: &Limit| {
         let whole = limit.kind.amount();
         let needed = groups.iter().filter_map(|group| {
             let chunk = u128::from(weight(limit, &group.call)? * group.chunk);
+            let chunk = chunk
+                + if group.chunk > 1 {
+                    refilled_within(terms.dispatch_tolerance, limit).min(chunk)
+                } else {
+                    0
+                };
             let part = u128::from(obtainable(terms, limit, &group.call));
             u64::try_from((chunk * u128::from(whole)).div_ceil(part)).ok()
         });
@@ -82,6 +89,12 @@ fn enlarge(terms: &mut Resource, groups: &[CallGroup]) {
             bucket.capacity = capacity;
         }
     }
+}
+
+/// Rounded up; 0 if the limit is no token bucket.
+fn refilled_within(span: Span, limit: &Limit) -> u128 {
+    let LimitKind::TokenBucket(bucket) = &limit.kind else { return 0 };
+    (u128::from(span.0) * u128::from(bucket.refill_amount)).div_ceil(bucket.refill_period.0.max(1).into())
 }
 
 /// What the caller can have of a limit at once while all other budgets keep their reserves.
@@ -134,10 +147,11 @@ fn lengthen(terms: &mut Resource, groups: &[CallGroup]) {
     // A call that may arrive in two windows counts in both: the part of the windows in which calls may stays the same.
     let tolerance_factor = windows.map(|(_, factor)| *factor).min().unwrap_or(1);
     let tolerance = terms.dispatch_tolerance.0;
+    let slowest = groups.iter().map(|group| group.call_duration.0).max().unwrap_or(0);
     terms.dispatch_tolerance.0 *= tolerance_factor;
     for (limit, factor) in terms.limits.iter_mut().zip(factors) {
-        // These windows are longer by the tolerance than their period.
-        let beyond = tolerance * (factor - tolerance_factor.min(factor));
+        // These windows are longer than their period by the time of a call, up to the tolerance.
+        let beyond = tolerance.min(slowest) * (factor - tolerance_factor.min(factor));
         match &mut limit.kind {
             LimitKind::TokenBucket(_) | LimitKind::Concurrency(_) => {}
             LimitKind::LeakyBucket(bucket) => {

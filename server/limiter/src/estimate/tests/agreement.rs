@@ -49,6 +49,11 @@ fn served(limiter: &mut Limiter, now: Stamp, command: &Command) -> Option<Denial
     None
 }
 
+/// Calls as [`served`] makes them.
+fn instant_calls(count: u64) -> WorkStep {
+    WorkStep { call_duration: Span::ZERO, ..calls(count) }
+}
+
 /// How long the calls really take, none beyond the horizon; and whether several limits delay them in turn.
 fn carried_out(mut limiter: Limiter, began: Stamp, step: &WorkStep) -> (Option<Span>, bool) {
     let consumer = Label::new("crm").unwrap();
@@ -97,6 +102,18 @@ fn a_sliding_window_beside_a_limit_that_is_as_tight_counts_what_it_would() {
     }
 }
 
+#[test]
+fn what_a_bucket_keeps_back_delays_the_work_once() {
+    for (capacity, per_second) in [(1, 20), (10, 100), (40, 80), (500, 100)] {
+        let limits = vec![limit("it", bucket(capacity, per_second, span(1)))];
+        let resource = Resource { dispatch_tolerance: Span::from_millis(500), ..resource(NAME, limits) };
+        let (limiter, now) = in_use(resource, 0, Span::ZERO);
+        let estimated = estimate(&limiter, now, vec![instant_calls(8_000)]).duration.unwrap();
+        let real = carried_out(limiter, now, &instant_calls(8_000)).0.unwrap();
+        assert!(estimated.0.abs_diff(real.0) <= real.0 / 100, "{estimated} for {real}");
+    }
+}
+
 /// The vendor's window opens with the first call, and nobody waits until it would close if that had not arrived.
 #[test]
 fn a_window_that_opens_with_a_call_closes_a_period_after_it() {
@@ -127,7 +144,7 @@ proptest! {
         count in 1u64..600,
     ) {
         let (limiter, now) = in_use(resource, used, Span::from_millis(later));
-        let step = calls(count);
+        let step = instant_calls(count);
         let estimated = estimate(&limiter, now, vec![step.clone()]).duration;
         prop_assert_eq!(estimated, carried_out(limiter, now, &step).0);
     }
@@ -140,7 +157,7 @@ proptest! {
         count in 2_000u64..6_000,
     ) {
         let (limiter, now) = in_use(resource, used, Span::from_millis(later));
-        let step = calls(count);
+        let step = instant_calls(count);
         let estimated = estimate(&limiter, now, vec![step.clone()]).duration;
         let (real, is_by_turns) = carried_out(limiter, now, &step);
         let (Some(estimated), Some(real)) = (estimated, real) else {

@@ -135,6 +135,28 @@ fn bottleneck(step: &StepEstimate) -> &str {
 }
 
 #[test]
+fn a_window_counts_a_call_until_its_end_or_that_of_the_tolerance() {
+    let first_request =
+        FixedWindow { amount: 5, period: span(1), anchor: Anchor::FirstRequest, max_clock_skew: Span::ZERO };
+    for kind in [sliding(5, span(1), 1_000), LimitKind::FixedWindow(first_request)] {
+        let dispatch_tolerance = Span::from_millis(250);
+        let resource = Resource { dispatch_tolerance, ..resource(NAME, vec![limit("it", kind)]) };
+        let limiter = limiter(Stamp::default(), [resource]);
+        for (records, takes_ms, window_ms) in
+            [(1_000, 60, 1_060), (1_000, 900, 1_250), (500_000, 60, 1_060), (500_000, 900, 1_250)]
+        {
+            let step = WorkStep { call_duration: Span::from_millis(takes_ms), ..calls(records) };
+            let planned = estimate(&limiter, Stamp::default(), vec![step]).duration.unwrap();
+            let expected = Span::from_millis(records / 5 * window_ms);
+            assert!(
+                planned.0.abs_diff(expected.0) < expected.0 / 100,
+                "{records} of {takes_ms} ms: {planned:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn fifty_thousand_records_by_the_window() {
     // 263 windows of 190 are 49,970; the rest goes when the 264th opens.
     let step = only(window(190, span(10)), calls(50_000));
