@@ -8,11 +8,10 @@ use tollgate_proto::v1::{
 
 use crate::{
     acquire::{coalesced::Coalesced, in_flight::InFlight, request::Acquire},
-    client::Client,
     clock::Moment,
     duration::{from_wire, to_wire},
     error::Error,
-    permit::{Keep, Permit, lease},
+    permit::{Permit, lease},
     transport::attempt::{self, Answered, Terms},
 };
 
@@ -27,47 +26,50 @@ pub(crate) struct ByCall;
 
 impl Decide for ByCall {
     async fn decide(&self, acquire: &Acquire) -> Result<Coalesced, Error> {
-        let Acquire { client, request, keep, deadline, wait, tries_before, waits_since } = acquire;
+        let Acquire { client, request, deadline, wait, tries_before, waits_since, .. } = acquire;
         let terms = Terms::acquiring(wait.unwrap_or_default(), *deadline);
         let terms = waits_since.map_or(terms, |since| terms.since(since));
         let mut in_flight = InFlight::of(std::slice::from_ref(acquire));
+        let mut waited_for = Duration::ZERO;
         let answered = attempt::call(client.nodes(), terms, |attempt| {
             let number = tries_before.saturating_add(attempt.number);
             in_flight.sent(number);
             let since = (attempt.number > 1 || waits_since.is_some()).then_some(attempt.asked_at);
-            let request = attempt.request(numbered(request.clone(), number, since));
+            waited_for = since.map(Moment::elapsed).unwrap_or_default();
+            let request = attempt.request(numbered(request.clone(), number, waited_for));
             async move { PermitServiceClient::new(attempt.channel).acquire_permit(request).await }
         });
         let answered = answered.await.map_err(|failed| failed.error.with_request_id(&request.request_id));
         // With the id in an error its caller can learn what became of the request.
         in_flight.settled();
-        received(client, answered?, *keep)
+        let Answered { message, asked_at, .. } = answered?;
+        received(acquire, message, asked_at, waited_for)
     }
 }
 
-/// The request as it is sent with its n-th try. One that has waited `since` then says so, and keeps its turn.
+/// The request as it is sent with its n-th try. One that has waited before says so, and keeps its turn.
 pub(crate) fn numbered(
     mut request: v1::AcquirePermitRequest,
     number: u32,
-    since: Option<Moment>,
+    waited_for: Duration,
 ) -> v1::AcquirePermitRequest {
     request.attempt = number;
-    request.waited_for =
-        since.filter(|_| request.max_wait.is_some()).map(|asked_at| to_wire(asked_at.elapsed()));
+    request.waited_for = (request.max_wait.is_some() && !waited_for.is_zero()).then(|| to_wire(waited_for));
     request
 }
 
-/// The permit or what another's call came to, else the denial.
+/// The permit or what another's call came to, else the denial. The try that was answered left `waited_for` after `asked_at`.
 pub(crate) fn received(
-    client: &Client,
-    answered: Answered<v1::AcquirePermitResponse>,
-    keep: Keep,
+    acquire: &Acquire,
+    message: v1::AcquirePermitResponse,
+    asked_at: Moment,
+    waited_for: Duration,
 ) -> Result<Coalesced, Error> {
-    match answered.message.decision {
+    match message.decision {
         Some(Decision::Granted(granted)) => {
-            let waited = granted.waited.map(from_wire).unwrap_or_default();
-            let granted_from = granted_from(answered.asked_at, waited);
-            Ok(Coalesced::Permit(Permit::new(client.clone(), granted, granted_from, keep)))
+            let waited_for = if acquire.request.max_wait.is_some() { waited_for } else { Duration::ZERO };
+            let granted_from = asked_at.later(until_grant(&granted, waited_for));
+            Ok(Coalesced::Permit(Permit::new(acquire.client.clone(), granted, granted_from, acquire.keep)))
         }
         Some(Decision::Result(shared)) => Ok(Coalesced::Result(shared.into())),
         Some(Decision::Denied(denied)) => Err(Error::Denied(Box::new(denied.into()))),
@@ -75,25 +77,35 @@ pub(crate) fn received(
     }
 }
 
-/// The moment from which the times in a grant count here: one that certainly was not after the grant. The request was
-/// asked before it, and the wait for its turn was over before it, too, by the server's clock.
-fn granted_from(asked_at: Moment, waited: Duration) -> Moment {
-    asked_at.later(lease::safe(waited))
+/// How long after the first try a grant was made, at least. Only what the server's clock has measured needs a margin for drift: with one
+/// for `waited_for`, too, every permit would be late after a wait of minutes.
+fn until_grant(granted: &v1::GrantedPermit, waited_for: Duration) -> Duration {
+    let waited = granted.waited.map(from_wire).unwrap_or_default();
+    match waited.checked_sub(waited_for) {
+        Some(at_server) => waited_for + lease::safe(at_server),
+        None if granted.replayed => lease::safe(waited),
+        // The server cuts `waited_for` at `max_wait`.
+        None => waited_for,
+    }
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn times_count_from_a_moment_that_was_not_after_the_grant() {
+    #[test]
+    fn only_the_wait_at_the_server_has_a_margin() {
         let seconds = Duration::from_secs;
-        let asked_at = Moment::now();
-        tokio::time::advance(seconds(100)).await;
-        assert!(granted_from(asked_at, Duration::ZERO).elapsed() >= seconds(100));
-        // The server's clock may be faster than ours.
-        let waited = granted_from(asked_at, seconds(50)).elapsed();
-        assert!(waited > seconds(50) && waited < seconds(50) + Duration::from_millis(100), "{waited:?}");
-        // Nothing is believed that lies ahead.
-        assert!(granted_from(asked_at, seconds(500)).elapsed() < seconds(1));
+        for (waited, waited_for, replayed, expected) in [
+            (0, 0, false, Duration::ZERO),
+            (50, 0, false, lease::safe(seconds(50))),
+            (350, 300, false, seconds(300) + lease::safe(seconds(50))),
+            (60, 300, false, seconds(300)),
+            (60, 300, true, lease::safe(seconds(60))),
+        ] {
+            let waited = Some(to_wire(seconds(waited)));
+            let granted = v1::GrantedPermit { waited, replayed, ..Default::default() };
+            assert_eq!(until_grant(&granted, seconds(waited_for)), expected, "{granted:?}");
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Asking for many permits at once.
 
+use std::time::Duration;
+
 use tokio_util::task::AbortOnDropHandle;
 use tollgate_proto::v1::{
     self, acquire_permit_result::Result as Decided, permit_service_client::PermitServiceClient,
@@ -49,12 +51,14 @@ async fn ask(client: Client, asked: Vec<Acquire>) -> Result<Vec<Result<Permit, E
         ));
     }
     let wait = asked.iter().filter_map(|acquire| acquire.wait).max().unwrap_or_default();
-    let mut in_flight = InFlight::of(&asked);
+    let (mut in_flight, mut waited_for) = (InFlight::of(&asked), Duration::ZERO);
     let answered = attempt::call(client.nodes(), Terms::acquiring(wait, client.deadline()), |attempt| {
         in_flight.sent(attempt.number);
-        let since = (attempt.number > 1).then_some(attempt.asked_at);
+        if attempt.number > 1 {
+            waited_for = attempt.asked_at.elapsed();
+        }
         let requests = asked.iter().map(|acquire| acquire.request.clone());
-        let requests = requests.map(|request| numbered(request, attempt.number, since)).collect();
+        let requests = requests.map(|request| numbered(request, attempt.number, waited_for)).collect();
         let batch = attempt.request(v1::AcquirePermitsRequest { requests });
         async move { PermitServiceClient::new(attempt.channel).acquire_permits(batch).await }
     });
@@ -72,13 +76,12 @@ async fn ask(client: Client, asked: Vec<Acquire>) -> Result<Vec<Result<Permit, E
         .results
         .into_iter()
         .zip(&asked)
-        .map(|(result, Acquire { request, keep, .. })| match result.result {
+        .map(|(result, acquire)| match result.result {
             Some(Decided::Response(message)) => {
-                received(&client, Answered { message, asked_at, repeated }, *keep)
-                    .and_then(Coalesced::into_permit)
+                received(acquire, message, asked_at, waited_for).and_then(Coalesced::into_permit)
             }
             Some(Decided::Error(error)) => {
-                Err(Fault::from(error).into_error(!repeated).with_request_id(&request.request_id))
+                Err(Fault::from(error).into_error(!repeated).with_request_id(&acquire.request.request_id))
             }
             None => Err(Error::incomplete("result")),
         })

@@ -14,6 +14,7 @@ mod fake;
 mod given_up;
 mod layer;
 mod leases;
+mod long_waits;
 mod middleware;
 mod pipeline;
 mod refusals;

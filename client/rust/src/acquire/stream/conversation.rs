@@ -22,7 +22,7 @@ use crate::{
     client::Client,
     duration::jitter,
     transport::{
-        attempt::{Answered, BACKOFF, TRY_TIMEOUT, note},
+        attempt::{BACKOFF, TRY_TIMEOUT, note},
         connections::Purpose,
         fault::{Fault, Verdict},
         nodes::Node,
@@ -189,9 +189,8 @@ impl Conversation {
         };
         let fault = match answer.answer {
             Some(Answer::Acquired(message)) => {
-                let answered = Answered { message, asked_at: call.asked_at, repeated: !call.is_certain };
                 // A permit that nobody takes any more goes back by itself.
-                let _ = call.reply.send(received(&self.client, answered, call.acquire.keep));
+                let _ = call.reply.send(received(&call.acquire, message, call.asked_at, call.waited_for));
                 return Ok(());
             }
             Some(Answer::Error(error)) => Fault::from(error),

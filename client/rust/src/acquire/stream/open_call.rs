@@ -21,6 +21,8 @@ const MARGIN: Duration = Duration::from_millis(100);
 pub(super) struct OpenCall {
     pub(super) acquire: Acquire,
     pub(super) asked_at: Moment,
+    /// From then until the last try.
+    pub(super) waited_for: Duration,
     pub(super) ends_at: Instant,
     pub(super) tries: u32,
     pub(super) backoff: ExponentialBackoff,
@@ -41,6 +43,7 @@ impl OpenCall {
         let backoff = BACKOFF.build();
         OpenCall {
             asked_at,
+            waited_for: Duration::ZERO,
             ends_at,
             tries: acquire.tries_before,
             acquire,
@@ -57,8 +60,10 @@ impl OpenCall {
         self.is_sent = true;
         let left = self.ends_at.saturating_duration_since(Instant::now());
         let timeout = left.saturating_sub(MARGIN).max(left / 2).max(Duration::from_nanos(1));
-        let since = (self.tries > 1 || self.acquire.waits_since.is_some()).then_some(self.asked_at);
-        let request = numbered(self.acquire.request.clone(), self.tries, since);
+        if self.tries > 1 || self.acquire.waits_since.is_some() {
+            self.waited_for = self.asked_at.elapsed();
+        }
+        let request = numbered(self.acquire.request.clone(), self.tries, self.waited_for);
         let call = Some(stream_call::Call::Acquire(request));
         v1::StreamCall { id, call, timeout: Some(to_wire(timeout)) }
     }

@@ -1,0 +1,38 @@
+//! Requests that wait for minutes. Time is paused.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tollgate_client::v1::GrantedPermit;
+use tonic::Code;
+
+use crate::fake::{Node, granted, plain, refusal, wire};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const TOLERANCE: Duration = Duration::from_millis(250);
+
+/// A node that decides nothing for so long, and then grants permits with a short time to use them.
+async fn deciding_after(outage: Duration) -> Node {
+    let node = Node::in_memory().await;
+    let over = Instant::now() + outage;
+    node.on_acquire(move |request, n| {
+        let (use_within, waited) = (Some(wire(TOLERANCE)), request.waited_for);
+        match Instant::now() < over {
+            true => Err(refusal(Code::Unavailable, "OUTCOME_UNKNOWN")),
+            false => granted(GrantedPermit { use_within, waited, ..plain(&format!("p0-{n}")) }),
+        }
+    });
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permit_is_usable_however_long_its_request_has_waited() {
+    for by_stream in [false, true] {
+        let node = deciding_after(5 * MINUTE).await;
+        let client = node.client();
+        let request = client.acquire("r").wait_up_to(6 * MINUTE);
+        let permit = if by_stream { client.stream().acquire(request).await } else { request.await };
+        permit.unwrap().ensure_usable().unwrap();
+        assert!(node.script().releases.is_empty(), "none came too late");
+    }
+}
