@@ -108,7 +108,8 @@ async fn keep_offering(offer: &Offer, mut acquire: Acquire, way: impl Decide) {
             }
             sleep(rest).await;
             denials += 1;
-            acquire = acquire.at_the_end();
+            let left = acquire.wait.unwrap_or_default().saturating_sub(began.elapsed());
+            acquire = acquire.at_the_end(left);
             continue;
         }
         let may_go_on = late < LATE_MIN || acquire.wait.is_some_and(|wait| wait > began.elapsed());

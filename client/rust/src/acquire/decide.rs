@@ -26,15 +26,14 @@ pub(crate) struct ByCall;
 
 impl Decide for ByCall {
     async fn decide(&self, acquire: &Acquire) -> Result<Coalesced, Error> {
-        let Acquire { client, request, deadline, wait, tries_before, waits_since, .. } = acquire;
-        let terms = Terms::acquiring(wait.unwrap_or_default(), *deadline);
-        let terms = waits_since.map_or(terms, |since| terms.since(since));
+        let Acquire { client, request, deadline, tries_before, waits_since, .. } = acquire;
+        let terms = Terms::acquiring(acquire.wait_left(), *deadline);
         let mut in_flight = InFlight::of(std::slice::from_ref(acquire));
         let mut waited_for = Duration::ZERO;
         let answered = attempt::call(client.nodes(), terms, |attempt| {
             let number = tries_before.saturating_add(attempt.number);
             in_flight.sent(number);
-            let since = (attempt.number > 1 || waits_since.is_some()).then_some(attempt.asked_at);
+            let since = waits_since.or((attempt.number > 1).then_some(attempt.asked_at));
             waited_for = since.map(Moment::elapsed).unwrap_or_default();
             let request = attempt.request(numbered(request.clone(), number, waited_for));
             async move { PermitServiceClient::new(attempt.channel).acquire_permit(request).await }
@@ -43,7 +42,7 @@ impl Decide for ByCall {
         // With the id in an error its caller can learn what became of the request.
         in_flight.settled();
         let Answered { message, asked_at, .. } = answered?;
-        received(acquire, message, asked_at, waited_for)
+        received(acquire, message, waits_since.unwrap_or(asked_at), waited_for)
     }
 }
 

@@ -156,6 +156,13 @@ impl Acquire {
         }
     }
 
+    /// How long it may still wait.
+    pub(crate) fn wait_left(&self) -> Duration {
+        self.wait
+            .unwrap_or_default()
+            .saturating_sub(self.waits_since.map(Moment::elapsed).unwrap_or_default())
+    }
+
     /// To ask with the same id.
     pub(crate) fn same(&self) -> Acquire {
         Acquire { client: self.client.clone(), request: self.request.clone(), ..*self }
@@ -184,8 +191,9 @@ impl Acquire {
         self
     }
 
-    /// The same at the end of the queue.
-    pub(crate) fn at_the_end(self) -> Acquire {
+    /// The same at the end of the queue, where it waits for what is `left` of its time.
+    pub(crate) fn at_the_end(mut self, left: Duration) -> Acquire {
+        self.request.max_wait = Some(to_wire(left.min(WAIT_MAX)));
         Acquire { waits_since: None, ..self }.anew()
     }
 

@@ -97,11 +97,6 @@ impl Terms {
         }
     }
 
-    /// The same of a call that was begun before.
-    pub(crate) fn since(self, asked_at: Moment) -> Terms {
-        Terms { asked_at, ..self }
-    }
-
     /// When the last try ends.
     pub(crate) fn end(self) -> Instant {
         self.asked_at.instant() + self.deadline.saturating_add(self.wait).min(DEADLINE_MAX)

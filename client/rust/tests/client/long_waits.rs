@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tollgate_client::v1::GrantedPermit;
 use tonic::Code;
 
-use crate::fake::{Node, granted, plain, refusal, wire};
+use crate::fake::{Node, denied, granted, plain, refusal, wire};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const TOLERANCE: Duration = Duration::from_millis(250);
@@ -35,4 +35,28 @@ async fn a_permit_is_usable_however_long_its_request_has_waited() {
         permit.unwrap().ensure_usable().unwrap();
         assert!(node.script().releases.is_empty(), "none came too late");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_future_that_is_polled_after_its_wait_still_gets_a_permit() {
+    for by_stream in [false, true] {
+        let node = deciding_after(Duration::ZERO).await;
+        let client = node.client();
+        let request = client.acquire("r").wait_up_to(MINUTE);
+        let mut asking = Box::pin(async {
+            if by_stream { client.stream().acquire(request).await } else { request.await }
+        });
+        assert!(futures_util::FutureExt::now_or_never(&mut asking).is_none());
+        sleep(5 * MINUTE).await;
+        asking.await.unwrap().ensure_usable().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_part_of_a_long_wait_is_what_is_left_of_it() {
+    let node = Node::in_memory().await;
+    node.on_acquire(|_, _| denied(MINUTE));
+    node.client().acquire("r").wait_up_to(90 * MINUTE).await.unwrap_err();
+    let last = node.script().acquires.last().unwrap().max_wait.unwrap();
+    assert!(Duration::try_from(last).unwrap() < 5 * MINUTE, "{last}");
 }

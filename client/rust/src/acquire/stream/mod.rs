@@ -105,10 +105,10 @@ impl PermitStream {
 
 impl Decide for PermitStream {
     async fn decide(&self, acquire: &Acquire) -> Result<Coalesced, Error> {
-        let Acquire { request, keep, deadline, wait, waits_since, .. } = acquire;
+        let Acquire { request, keep, deadline, waits_since, .. } = acquire;
         let (reply, answer) = oneshot::channel();
         let asked_at = waits_since.unwrap_or_else(Moment::now);
-        let ends_at = Terms::acquiring(wait.unwrap_or_default(), *deadline).since(asked_at).end();
+        let ends_at = Terms::acquiring(acquire.wait_left(), *deadline).end();
         let id = number(self.next.fetch_add(1, Ordering::Relaxed), keep.own_id);
         let call = OpenCall::new(acquire.same(), asked_at, ends_at, reply);
         self.tell(Event::Ask(id, Box::new(call)));
