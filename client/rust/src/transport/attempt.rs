@@ -175,6 +175,9 @@ where
     let mut spoken = None;
     for number in 1.. {
         let node = nodes.pick();
+        if purpose == Purpose::Wait {
+            nodes.greet();
+        }
         let left = ends_at.saturating_duration_since(Instant::now());
         let held = may_wait_until.saturating_duration_since(Instant::now());
         let timeout = if repeat == Repeat::OnlyUnsent { left } else { left.min(TRY_TIMEOUT + held) };
@@ -220,6 +223,8 @@ pub(crate) fn note(nodes: &Arc<Nodes>, node: &Node, status: Status, began: Insta
     let mut fault = Fault::of_node(&node.address, status);
     if !fault.is_silence() || began.elapsed() > SIGN_OF_LIFE {
         nodes.silence.end();
+    } else if fault.is_spoken() {
+        nodes.silence.heard();
     }
     if nodes.silence.is_total() {
         fault.is_first_contact();

@@ -3,10 +3,10 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tollgate_proto::v1::{GetClusterRequest, cluster_service_client::ClusterServiceClient};
 use tonic::{
-    Code, Request,
+    Code, Request, Status,
     metadata::MetadataMap,
     transport::{Channel, Uri},
 };
@@ -16,8 +16,9 @@ use crate::{
     runtimes::Runtimes,
     transport::{
         connections::{Connections, Purpose},
+        fault::Fault,
         security::Security,
-        silence::Silence,
+        silence::{GREET_AFTER, Silence},
     },
 };
 
@@ -190,19 +191,30 @@ impl Nodes {
         self.given.iter().all(is_mistaken)
     }
 
+    /// Finds out whether a new client has reached a node. A request that waits in the queue hears nothing, just as at a wrong address.
+    pub(crate) fn greet(self: &Arc<Nodes>) {
+        if !self.silence.is_time_to_greet() {
+            return;
+        }
+        let nodes = self.clone();
+        self.runtimes.returning.spawn(async move {
+            sleep(GREET_AFTER).await;
+            if nodes.silence.is_total() {
+                let node = nodes.pick();
+                let failure = node.ping().await.err();
+                if failure.is_none_or(|status| Fault::of_node(&node.address, status).is_spoken()) {
+                    nodes.silence.heard();
+                }
+            }
+        });
+    }
+
     /// Asks a node that failed for any answer. With one, it is believed in again.
     async fn probe(self: Arc<Nodes>, node: Node) {
-        let mut cluster = ClusterServiceClient::new(node.channel(Purpose::Return));
-        let mut request = Request::new(GetClusterRequest {});
-        node.sign(&mut request);
-        let answers = match timeout(PROBE_TIMEOUT, cluster.get_cluster(request)).await {
-            Ok(Ok(_)) => true,
-            Ok(Err(status)) => !matches!(
-                status.code(),
-                Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
-            ),
-            Err(_) => false,
+        let is_silence = |code| {
+            matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
         };
+        let answers = !node.ping().await.is_err_and(|status| is_silence(status.code()));
         let mut aim = self.aim.lock();
         match answers {
             true => aim.believe_in(&node.address),
@@ -271,6 +283,15 @@ impl Node {
         }
         let connections = Arc::new(Connections::to(uri, security, runtimes)?);
         Ok(Node { address: address.into(), connections, security: security.clone() })
+    }
+
+    /// Asks for something that changes nothing.
+    async fn ping(&self) -> Result<(), Status> {
+        let mut cluster = ClusterServiceClient::new(self.channel(Purpose::Return));
+        let mut request = Request::new(GetClusterRequest {});
+        self.sign(&mut request);
+        let answer = timeout(PROBE_TIMEOUT, cluster.get_cluster(request)).await;
+        answer.map_err(|_| Status::deadline_exceeded("no answer"))?.map(drop)
     }
 
     /// Says who asks.

@@ -14,6 +14,9 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 /// How long it is tried to reach a cluster that has never answered this client: its nodes may be about to start, or their address is wrong.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
 
+/// How long a client's first request waits before a node is asked for a sign of life. Most are decided sooner.
+pub(crate) const GREET_AFTER: Duration = Duration::from_millis(500);
+
 /// How long no node has answered anything.
 #[derive(Default)]
 pub(crate) struct Silence(Mutex<State>);
@@ -24,12 +27,29 @@ struct State {
     is_logged: bool,
     /// Some node has answered before.
     has_spoken: bool,
+    /// When a node was last asked for a first sign of life.
+    greeted_at: Option<Instant>,
 }
 
 impl Silence {
     /// A node has answered.
     pub(crate) fn end(&self) {
         *self.0.lock() = State { has_spoken: true, ..State::default() };
+    }
+
+    /// A node has said something, if only that it has no leader: its address is right.
+    pub(crate) fn heard(&self) {
+        self.0.lock().has_spoken = true;
+    }
+
+    /// Whether the caller is to ask for a first sign of life. Of a crowd, one is.
+    pub(crate) fn is_time_to_greet(&self) -> bool {
+        let mut state = self.0.lock();
+        let is_time = !state.has_spoken && state.greeted_at.is_none_or(|at| at.elapsed() >= GREET_AFTER);
+        if is_time {
+            state.greeted_at = Some(Instant::now());
+        }
+        is_time
     }
 
     /// Whether no node has ever answered.

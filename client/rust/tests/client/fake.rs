@@ -547,7 +547,7 @@ impl ClusterService for Behaviour {
         &self,
         _: Request<GetClusterRequest>,
     ) -> Result<Response<GetClusterResponse>, Status> {
-        Err(Status::unimplemented("not asked here"))
+        Ok(Response::new(GetClusterResponse::default()))
     }
 
     async fn remove_member(

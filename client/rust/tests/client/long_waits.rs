@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tollgate_client::v1::GrantedPermit;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::fake::{Node, denied, granted, plain, refusal, wire};
 
@@ -59,4 +59,28 @@ async fn the_last_part_of_a_long_wait_is_what_is_left_of_it() {
     node.client().acquire("r").wait_up_to(90 * MINUTE).await.unwrap_err();
     let last = node.script().acquires.last().unwrap().max_wait.unwrap();
     assert!(Duration::try_from(last).unwrap() < 5 * MINUTE, "{last}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_request_of_a_client_outlasts_its_node() {
+    let node = Node::in_memory().await;
+    node.script().holds = true;
+    node.on_acquire(|_, n| {
+        if n == 1 { Err(Status::unavailable("the connection broke")) } else { granted(plain("p0-1")) }
+    });
+    let waiting = tokio::spawn(node.client().acquire("r").wait_up_to(MINUTE).into_future());
+    sleep(MINUTE / 10).await;
+    node.script().let_go();
+    assert_eq!(waiting.await.unwrap().unwrap().id(), "p0-1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_request_of_a_client_outlasts_an_election() {
+    let node = Node::in_memory().await;
+    let elected_at = Instant::now() + MINUTE / 8;
+    node.on_acquire(move |_, _| match Instant::now() < elected_at {
+        true => Err(refusal(Code::Unavailable, "NO_LEADER")),
+        false => granted(plain("p0-1")),
+    });
+    assert_eq!(node.client().acquire("r").await.unwrap().id(), "p0-1");
 }
