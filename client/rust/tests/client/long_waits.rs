@@ -84,3 +84,18 @@ async fn the_first_request_of_a_client_outlasts_an_election() {
     });
     assert_eq!(node.client().acquire("r").await.unwrap().id(), "p0-1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_returns_the_permit_of_a_lost_try_when_its_caller_gives_up() {
+    let node = Node::in_memory().await;
+    node.on_acquire(|request, _| match request.max_wait {
+        Some(_) => Err(refusal(Code::Unavailable, "OUTCOME_UNKNOWN")),
+        None => granted(GrantedPermit { replayed: true, ..plain("unheard") }),
+    });
+    let client = node.client();
+    let stream = client.stream();
+    let asking = stream.acquire(client.acquire("r").wait_up_to(MINUTE));
+    assert!(tokio::time::timeout(MINUTE / 2, asking).await.is_err());
+    sleep(MINUTE).await;
+    assert!(node.script().releases.iter().any(|release| release.permit_id == "unheard"));
+}

@@ -156,7 +156,10 @@ impl Conversation {
                 if call.is_sent {
                     self.to_cancel.push(id);
                 }
-                if is_own(id) && (call.is_sent || !call.is_certain) {
+                if is_own(id) && !call.is_certain {
+                    // An earlier try may have been granted, and no answer will say so.
+                    give_back::give_back(&self.client, &call.acquire.request, call.tries);
+                } else if is_own(id) && call.is_sent {
                     self.given_up.push_back((Instant::now(), call));
                 }
                 while self.given_up.front().is_some_and(|(at, _)| at.elapsed() > ANSWERS_CROSS_FOR) {
@@ -260,7 +263,6 @@ impl Conversation {
         use v1::acquire_permit_response::Decision;
         if let Some(Answer::Acquired(message)) = answer.answer
             && let Some(Decision::Granted(granted)) = message.decision
-            && !granted.replayed
             // Whoever has named a request may have asked for it again, and hold this very permit by now.
             && is_own(answer.id)
         {
