@@ -24,6 +24,9 @@ const AMOUNT_MAX: u64 = 1_000_000_000_000;
 /// `x-minute-requests-left`. A header too many does no harm: the server reads those that it knows.
 const MARKS: [&str; 7] = ["retry-after", "limit", "requests-left", "quota", "usage", "remaining", "reset"];
 
+/// Headers that tell the vendor's time. The times in other headers count from it, because the vendor's clock may be wrong.
+const CLOCK: [&str; 2] = ["date", "age"];
+
 /// A vendor's answer to one call, raw: the server knows what it means. Made of a status and headers, as
 /// `http::Response`s and (with the feature) reqwest's have them:
 ///
@@ -82,13 +85,17 @@ impl Answer {
         self.headers_lost && matches!(self.status, 429 | 503)
     }
 
-    /// The status, and of the headers those that may speak of limits.
+    /// The status, and of the headers those that may speak of limits, with the `Date` that their times count from.
     pub fn of(status: StatusCode, headers: &HeaderMap) -> Answer {
         let text = headers.iter().filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
         let speaks = |(name, _): &(&str, _)| MARKS.iter().any(|mark| name.contains(mark));
         let mut speak: Vec<_> = text.filter(speaks).collect();
+        if !speak.is_empty() {
+            speak
+                .extend(CLOCK.into_iter().filter_map(|name| Some((name, headers.get(name)?.to_str().ok()?))));
+        }
         // What says to wait must fit in any case.
-        speak.sort_by_key(|(name, _)| !name.starts_with("retry-after"));
+        speak.sort_by_key(|(name, _)| (!name.starts_with("retry-after"), !CLOCK.contains(name)));
         let answer = Answer::new(status.as_u16());
         speak.into_iter().fold(answer, |answer, (name, value)| answer.header(name, value))
     }
@@ -140,8 +147,8 @@ impl Answer {
     }
 
     /// What the call truly weighed in one dimension, where that differs from the permit, such as the tokens that a model has written. At
-    /// most 10¹²; more counts as that. A dimension that no limit of the resource weighs by is an error, for which the release fails:
-    /// then nobody hears of the answer.
+    /// most 10¹²; more counts as that. If no limit of the resource weighs by a dimension, the permit is released without
+    /// its amounts, and the client logs a warning.
     ///
     /// ```no_run
     /// # use tollgate_client::{Answer, CallError, Client, Limiter};
@@ -172,10 +179,11 @@ impl Answer {
         self.status
     }
 
-    /// What `Retry-After` says, `at` being now: seconds or a date, the two forms of HTTP; of several, as a proxy may add its own, the
+    /// What `Retry-After` says, `at` being now unless the answer has a `Date`: seconds or a date, the two forms of HTTP; of several, as a proxy may add its own, the
     /// longest. Vendors' own forms are the server's to read. None: there is none, or it is in another form.
     pub(crate) fn retry_after(&self, at: std::time::SystemTime) -> Option<Duration> {
         let text = self.headers.get("retry-after")?;
+        let at = self.headers.get("date").and_then(|date| httpdate::parse_http_date(date).ok()).unwrap_or(at);
         let parts: Vec<_> = text.split(',').map(str::trim).collect();
         let seconds = parts.iter().filter_map(|part| Duration::try_from_secs_f64(part.parse().ok()?).ok());
         // A date has a comma of its own.
@@ -292,5 +300,7 @@ mod tests {
             assert_eq!(Answer::new(429).header("Retry-After", text).retry_after(now), wait, "{text:?}");
         }
         assert_eq!(Answer::new(429).retry_after(now), None);
+        let behind = Answer::new(429).header("Date", "Sun, 22 Nov 2026 09:00:00 GMT");
+        assert_eq!(behind.header("Retry-After", "Sun, 22 Nov 2026 09:01:00 GMT").retry_after(now), minute);
     }
 }

@@ -155,3 +155,17 @@ async fn a_report_needs_no_permit() {
     );
     assert_eq!(feedback.headers["retry-after"], "60");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_vendors_date_goes_with_what_it_says_of_limits() {
+    let node = Node::in_memory().await;
+    for (other, sent) in [("x-ratelimit-reset", 3), ("x-request-id", 0)] {
+        let response =
+            http::Response::builder().header("date", "Sun, 22 Nov 2026 10:15:00 GMT").header("age", "3");
+        let response = response.header(other, "1795342560").body(()).unwrap();
+        let answer = Answer::of(response.status(), response.headers());
+        call(&limiter(&node), &Vendor::new([Observation::Answered(answer)])).await.unwrap();
+        let feedback = node.script().releases.pop().unwrap().feedback.unwrap();
+        assert_eq!(feedback.headers.len(), sent, "{feedback:?}");
+    }
+}
