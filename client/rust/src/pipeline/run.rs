@@ -81,10 +81,10 @@ where
         W: Fn(Arc<Permit>, Arc<T>) -> F + Send + Sync + 'static,
         F: Future<Output = Result<V, E>> + Send + 'static,
     {
-        let mut flows = true;
+        let (mut flows, mut may_stop) = (true, true);
         loop {
             if *self.stopped.borrow() {
-                flows = false;
+                (flows, may_stop) = (false, false);
                 self.hand_back().await;
             }
             while let Some(next) = self.next() {
@@ -92,12 +92,15 @@ where
             }
             self.tell();
             let room = self.queue.len() < self.pipeline.look_ahead;
+            if !flows && self.begun.is_empty() {
+                return self.problem.map_or(Ok(self.progress), Err);
+            }
             tokio::select! {
                 // What has ended makes room for what is to begin.
                 biased;
                 Some(ended) = self.calls.join_next_with_id() => self.end(ended).await,
-                () = &mut self.pipeline.until, if flows => {
-                    flows = false;
+                () = &mut self.pipeline.until, if may_stop => {
+                    (flows, may_stop) = (false, false);
                     // Without a place for them the tasks would be lost.
                     self.stopped.send_replace(self.pipeline.sink.is_some());
                 }
@@ -105,7 +108,6 @@ where
                     Some(task) => self.take(task),
                     None => flows = false,
                 },
-                else => return self.problem.map_or(Ok(self.progress), Err),
             }
         }
     }

@@ -363,3 +363,15 @@ async fn wrong_bounds_are_named() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_can_be_stopped_after_its_source_has_ended() {
+    let node = Node::in_memory().await;
+    let pipeline = Pipeline::new(limiter(&node), "r").concurrency(1).until(sleep(SECOND / 2));
+    let work = |_, _: Arc<u32>| async {
+        sleep(SECOND).await;
+        Ok::<_, Answer>(Answer::new(200))
+    };
+    let done = pipeline.dead_letters(|_| async {}).run(tokio_stream::iter(0..100), work).await.unwrap();
+    assert_eq!((done.done, done.handed_back), (1, 99));
+}
