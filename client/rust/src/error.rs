@@ -123,6 +123,8 @@ pub struct Violation {
     pub description: String,
 }
 
+const CLOSED: &str = "the client was closed";
+
 impl Error {
     /// What the cluster calls it, such as `RESOURCE_NOT_FOUND` or `TOO_MANY_LEASES`: what programs may go by where the kind of the error
     /// says too little. The `.proto` files list the reasons of each call. None: no node said it.
@@ -175,7 +177,11 @@ impl Error {
 
     /// A request that waited when the client was closed.
     pub(crate) fn closed() -> Error {
-        Error::Unavailable { reason: String::new(), message: "the client was closed".to_owned() }
+        Error::Unavailable { reason: String::new(), message: CLOSED.to_owned() }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self, Error::Unavailable { message, .. } if message == CLOSED)
     }
 
     /// An answer without what the API promises in it.

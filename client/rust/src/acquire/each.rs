@@ -35,7 +35,15 @@ impl Client {
         &self,
         requests: impl IntoIterator<Item = Acquire>,
     ) -> Result<Vec<Result<Permit, Error>>, Error> {
-        let asking = self.runtimes().asking.spawn(ask(self.clone(), requests.into_iter().collect()));
+        let (open, closing) = (self.background().open(), self.background().closing());
+        let asking = ask(self.clone(), requests.into_iter().collect());
+        let asking = self.runtimes().asking.spawn(async move {
+            let _open = open;
+            tokio::select! {
+                asked = asking => asked,
+                () = closing => Err(Error::closed()),
+            }
+        });
         let asked = AbortOnDropHandle::new(asking).await;
         let permits = asked.unwrap_or_else(|_| Err(Failed::without_runtime().error))?;
         permits.iter().flatten().for_each(Permit::claim);

@@ -13,7 +13,7 @@ const DOUBLINGS_MAX: u32 = 4;
 
 /// Whether time alone may mend it. Permits come too late while the cluster or this machine is slow.
 pub(crate) fn passes(error: &Error) -> bool {
-    error.is_temporary() || matches!(error, Error::Unusable(_))
+    (error.is_temporary() && !error.is_closed()) || matches!(error, Error::Unusable(_))
 }
 
 /// How long to leave the cluster alone after so many denials before this one: what it says, or twice as long each time, and up to

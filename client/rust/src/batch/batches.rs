@@ -19,6 +19,7 @@ use crate::{
     acquire::request::Acquire,
     call::{CallError, Limiter, Observation, Observe},
     client::background::{Background, Open},
+    error::Error,
     permit::Permit,
     work_report,
 };
@@ -136,7 +137,8 @@ where
             intake.batches.insert(batch);
             intake.due = Some(due.clone());
             let leaves_at = Instant::now() + self.bounds.linger;
-            tokio::spawn(self.clone().run(batch, due, leaves_at, self.begun.open()));
+            let closing = self.request.client.background().closing();
+            tokio::spawn(self.clone().run(batch, due, leaves_at, closing, self.begun.open()));
         }
         if intake.records.len() >= intake.batches.len() * self.bounds.size {
             intake.is_due();
@@ -145,20 +147,44 @@ where
     }
 
     /// From the first record to the results.
-    async fn run(self: Arc<Self>, batch: u64, due: Arc<Notify>, leaves_at: Instant, _begun: Open) {
+    async fn run(
+        self: Arc<Self>,
+        batch: u64,
+        due: Arc<Notify>,
+        leaves_at: Instant,
+        closing: impl Future<Output = ()>,
+        _begun: Open,
+    ) {
         let _turn = Turn { batches: &self, batch };
         tokio::select! {
             // Both can be ready, and what nobody needs is not asked for.
             biased;
             () = self.unneeded(batch) => {}
-            () = self.deliver(batch, due, leaves_at) => {}
+            () = self.deliver(batch, due, leaves_at, closing) => {}
         }
     }
 
-    async fn deliver(&self, batch: u64, due: Arc<Notify>, leaves_at: Instant) {
-        let _place = self.places.acquire().await;
-        // Full, closed, or open for long enough: it goes in any case.
-        let _ = timeout_at(leaves_at, due.notified()).await;
+    async fn deliver(
+        &self,
+        batch: u64,
+        due: Arc<Notify>,
+        leaves_at: Instant,
+        closing: impl Future<Output = ()>,
+    ) {
+        let ready = async {
+            let place = self.places.acquire().await;
+            // Full, closed, or open for long enough: it goes in any case.
+            let _ = timeout_at(leaves_at, due.notified()).await;
+            place
+        };
+        let _place = tokio::select! {
+            biased;
+            () = closing => {
+                hand_back(Err(CallError::NoPermit { error: Error::closed(), tries: 0 }), self.take(batch).1);
+                return;
+            }
+            place = ready => place,
+        };
         let mut taken = None;
         let send = |permit| {
             let (records, _) = taken.get_or_insert_with(|| self.take(batch));

@@ -101,9 +101,10 @@ impl Limiter {
         }
         let request = if request.wait.is_none() { request.wait_up_to(self.wait) } else { request };
         let mut patience = self.patience.unwrap_or_default();
+        let mut closing = pin!(self.client.background().closing());
         for tries in 1.. {
-            let asked = self.unless_stopped(self.patiently(&request, &mut patience)).await;
-            let granted = asked.ok_or(CallError::Stopped { tries: tries - 1 })?;
+            let asking = self.patiently(&request, &mut patience);
+            let granted = self.unless_stopped(asking, &mut closing, tries - 1).await?;
             let permit = match granted.map_err(|error| CallError::NoPermit { error, tries: tries - 1 })? {
                 Coalesced::Permit(permit) => Arc::new(permit),
                 Coalesced::Result(shared) => return Ok(End::Shared(shared)),
@@ -136,20 +137,27 @@ impl Limiter {
                     drop(tried);
                     tracing::debug!(tries, ?delay, "a call is tried again");
                     let pause = sleep(delay.saturating_sub(ended_at.elapsed()));
-                    self.unless_stopped(pause).await.ok_or(CallError::Stopped { tries })?;
+                    self.unless_stopped(pause, &mut closing, tries).await?;
                 }
             }
         }
         unreachable!("tries are bounded by a number that fits")
     }
 
-    /// None if no more tries are wanted before it is done.
-    async fn unless_stopped<T>(&self, doing: impl Future<Output = T>) -> Option<T> {
-        let Some(mut stopped) = self.stopped.clone() else { return Some(doing.await) };
+    /// An error if no more tries are wanted before it is done, or the client is closed.
+    async fn unless_stopped<T, E>(
+        &self,
+        doing: impl Future<Output = T>,
+        closing: impl Future<Output = ()>,
+        tries: u32,
+    ) -> Result<T, CallError<E>> {
+        let stopped = async { self.stopped.clone()?.wait_for(|stopped| *stopped).await.ok().map(drop) };
         tokio::select! {
-            done = doing => Some(done),
-            // Fails when nobody is left who could stop it.
-            Ok(_) = stopped.wait_for(|stopped| *stopped) => None,
+            biased;
+            () = closing => Err(CallError::NoPermit { error: Error::closed(), tries }),
+            // None when there is nobody who could stop it.
+            Some(()) = stopped => Err(CallError::Stopped { tries }),
+            done = doing => Ok(done),
         }
     }
 

@@ -162,7 +162,7 @@ where
     /// ([`CallError::Limited`](crate::CallError::Limited)).
     ///
     /// Where all tasks ask for the same permit, and the cluster says that there can be none, such as for a resource that does not exist, no
-    /// more tasks begin, and those that were taken are handed back as by [`until`](Pipeline::until).
+    /// more tasks begin, and those that were taken are handed back as by [`until`](Pipeline::until). The same happens when the client is closed.
     ///
     /// Dropping the future stops all calls. Slots that they hold are free when their leases end, unless the limiter
     /// [says otherwise](Limiter::unanswered).

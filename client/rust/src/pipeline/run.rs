@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -82,6 +82,7 @@ where
         F: Future<Output = Result<V, E>> + Send + 'static,
     {
         let (mut flows, mut may_stop) = (true, true);
+        let mut closing = pin!(self.pipeline.limiter.client().background().closing());
         loop {
             if *self.stopped.borrow() {
                 (flows, may_stop) = (false, false);
@@ -96,8 +97,12 @@ where
                 return self.problem.map_or(Ok(self.progress), Err);
             }
             tokio::select! {
-                // What has ended makes room for what is to begin.
                 biased;
+                () = &mut closing, if self.problem.is_none() => {
+                    self.problem = Some(Error::closed());
+                    self.stopped.send_replace(true);
+                }
+                // What has ended makes room for what is to begin.
                 Some(ended) = self.calls.join_next_with_id() => self.end(ended).await,
                 () = &mut self.pipeline.until, if may_stop => {
                     (flows, may_stop) = (false, false);
@@ -219,6 +224,7 @@ fn judged<V: Observe, E>(result: Result<V, CallError<E>>) -> Result<(), Failure<
     let value = match result {
         Ok(value) => value,
         Err(CallError::Stopped { .. }) => return Err(Failure::Stopped),
+        Err(CallError::NoPermit { error, .. }) if error.is_closed() => return Err(Failure::Stopped),
         Err(error) => return Err(Failure::Call(error)),
     };
     match value.observe() {

@@ -172,7 +172,8 @@ impl Prefetch {
                 }
                 Err(denied @ Error::Denied(_)) => return Err(denied),
                 // Who has come late has time left for another try.
-                Err(error) if error.is_temporary() && asked_at.elapsed() < deadline / 2 => {}
+                Err(error)
+                    if error.is_temporary() && !error.is_closed() && asked_at.elapsed() < deadline / 2 => {}
                 Err(error) => return Err(error),
             }
         }

@@ -7,6 +7,7 @@ mod batching;
 mod blocking;
 mod busy;
 mod calling;
+mod closing;
 mod coalescing;
 mod crowds;
 mod failover;
