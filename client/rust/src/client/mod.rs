@@ -132,7 +132,7 @@ impl Client {
     }
 
     /// Gives back all that this client and its clones hold, and waits until the cluster has it: the slots of permits, what is granted to requests
-    /// that wait, and reports. Call it last, such as on SIGTERM: the slots of calls that are under way end with their leases. It waits for 10 s
+    /// that wait, and reports. Call it last, such as on SIGTERM: it ends all waits, and stops calls that hold slots. It waits for 10 s
     /// at most. What the cluster has not taken back by then is sent for as long as the process lasts.
     ///
     /// Without it, the end of a tokio runtime waits for what was dropped, for a second at most. A process that ends otherwise, as by

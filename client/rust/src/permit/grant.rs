@@ -92,18 +92,16 @@ impl Grant {
         is_left
     }
 
-    /// The call panicked, so it does not wait for an answer.
-    pub(super) fn panicked(&self) {
+    /// Its slots are not left to the lease: the call panicked, or the client is closed.
+    pub(super) fn free_at_end(&self) {
         let mut on_drop = self.on_drop.lock();
         if matches!(*on_drop, OnDrop::Tell) {
             *on_drop = OnDrop::Release;
         }
     }
-}
 
-impl Closable for Grant {
-    /// Nobody uses it any more, or the client is closed.
-    fn close(&self) {
+    /// Nobody uses it any more.
+    fn end(&self) {
         self.stop_renewing();
         let mut request = v1::ReleasePermitRequest { permit_id: self.id.clone(), ..Default::default() };
         match mem::replace(&mut *self.on_drop.lock(), OnDrop::Nothing) {
@@ -134,8 +132,15 @@ impl Closable for Grant {
     }
 }
 
+impl Closable for Grant {
+    fn close(&self) {
+        self.free_at_end();
+        self.end();
+    }
+}
+
 impl Drop for Grant {
     fn drop(&mut self) {
-        self.close();
+        self.end();
     }
 }

@@ -255,7 +255,7 @@ struct FreeOnPanic<'a>(&'a Grant);
 impl Drop for FreeOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.panicked();
+            self.0.free_at_end();
         }
     }
 }

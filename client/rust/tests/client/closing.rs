@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
-use tollgate_client::{Answer, BatchBounds, BatchReply, Batcher, Limiter, Pipeline};
+use tollgate_client::{Answer, BatchBounds, BatchReply, Batcher, CallError, Limiter, Pipeline};
 
-use crate::fake::{Node, denied};
+use crate::fake::{Node, denied, granted, slot};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -68,4 +68,15 @@ async fn a_batch_that_has_not_asked_yet_fails() {
     };
     let batcher = Batcher::new(limiter.clone(), "r", BatchBounds::default().linger(MINUTE), send).unwrap();
     closed_while(&node, &limiter, batcher.add(1)).await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_under_way_is_stopped_and_its_slot_is_free() {
+    let node = Node::in_memory().await;
+    node.on_acquire(|_, _| granted(slot("held", MINUTE)));
+    let limiter = Limiter::new(node.client());
+    let calling = limiter.call("r", |_| std::future::pending::<Result<Answer, Answer>>());
+    let error = closed_while(&node, &limiter, calling).await.unwrap_err();
+    assert!(matches!(error, CallError::LeaseLost { .. }), "{error}");
+    assert!(!node.script().releases.is_empty());
 }
