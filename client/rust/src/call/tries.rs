@@ -164,6 +164,7 @@ impl Limiter {
     /// A permit that can be used now, or what another's call came to, or why there is neither.
     pub(super) async fn permit(&self, request: &Acquire) -> Result<Coalesced, Error> {
         let mut asked = request.same();
+        let _place = request.client.lines().enter(&mut asked).await;
         for _ in 1..LATE_MAX {
             match usable(ask::ask_coalesced(asked, ByCall).await) {
                 Err(Error::Unusable(_)) => asked = request.same().anew(),

@@ -4,6 +4,7 @@ pub(crate) mod abandoned;
 pub(crate) mod background;
 pub(crate) mod builder;
 mod late_permits;
+mod lines;
 mod unreported_work;
 
 use std::{env, pin::Pin, sync::Arc, time::Duration};
@@ -14,6 +15,7 @@ use tonic::{Response, Status, transport::Channel};
 
 use self::{
     abandoned::AbandonedRequests, background::Background, builder::ClientBuilder, late_permits::LatePermits,
+    lines::Lines,
 };
 use crate::{
     clock::End,
@@ -53,6 +55,7 @@ pub struct Client {
     background: Background,
     abandoned: Arc<AbandonedRequests>,
     late_permits: Arc<LatePermits>,
+    lines: Arc<Lines>,
     deadline: Duration,
 }
 
@@ -119,6 +122,7 @@ impl Client {
             background: Background::default(),
             abandoned: Arc::default(),
             late_permits: Arc::default(),
+            lines: Arc::default(),
             deadline: DEADLINE_DEFAULT,
         }
     }
@@ -166,6 +170,10 @@ impl Client {
 
     pub(crate) fn late_permits(&self) -> &LatePermits {
         &self.late_permits
+    }
+
+    pub(crate) fn lines(&self) -> &Lines {
+        &self.lines
     }
 
     pub(crate) fn nodes(&self) -> &Arc<Nodes> {

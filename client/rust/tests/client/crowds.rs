@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::{sync::Mutex, task::JoinSet};
-use tollgate_client::{Client, Error};
+use tollgate_client::{Answer, Client, Error, Limiter, Priority};
 use tonic::transport::Endpoint;
 
 use crate::fake::{Node, eventually};
@@ -88,4 +88,29 @@ async fn answers_that_cross_cancellations_end_no_connection() {
     patient.join_all().await.pop().unwrap().unwrap();
     let asked = node.script().acquires.iter().filter(|request| request.resource == "patient").count();
     assert_eq!(asked, 1, "the connection has lived on");
+}
+
+#[tokio::test]
+async fn a_crowd_of_calls_waits_in_line_and_holds_up_no_others() {
+    let _alone = ONE_AT_A_TIME.lock().await;
+    let node = Node::with_streams(1_100).await;
+    node.script().holds = true;
+    let client = node.client();
+    let limiter = Limiter::new(client.clone()).wait_up_to(PATIENCE);
+    let mut calls = JoinSet::new();
+    for n in 1..=3_000 {
+        let (limiter, request) = (limiter.clone(), client.acquire("r").cost(n));
+        calls.spawn(async move { limiter.call(request, |_| async { Ok::<_, Answer>(()) }).await });
+    }
+    eventually(|| node.script().held >= 1_000).await;
+    for other in [client.acquire("other"), client.acquire("r").priority(Priority::High)] {
+        let limiter = limiter.clone();
+        calls.spawn(async move { limiter.call(other, |_| async { Ok::<_, Answer>(()) }).await });
+    }
+    eventually(|| node.script().held >= 1_002).await;
+    assert!(node.script().acquires.iter().all(|request| request.cost <= Some(1_000)), "the first ones ask");
+    node.script().let_go();
+    calls.join_all().await.into_iter().for_each(Result::unwrap);
+    let keeps_turn = |cost, waited_for: Option<_>| cost <= Some(1_000) || waited_for.is_some();
+    assert!(node.script().acquires.iter().all(|request| keeps_turn(request.cost, request.waited_for)));
 }
