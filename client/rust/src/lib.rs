@@ -59,6 +59,8 @@ mod middleware;
 mod permit;
 mod pipeline;
 mod prefetch;
+#[cfg(feature = "reqwest")]
+mod read_ahead;
 mod runtimes;
 mod transport;
 mod work_report;

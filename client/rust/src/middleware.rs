@@ -14,12 +14,14 @@ use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use reqwest::{Body, Request, Response, ResponseBuilderExt};
 use reqwest_middleware::{Error, Middleware, Next};
+use tokio::runtime::Handle;
 
 use crate::{
     answer::{Answer, BODY_BYTES_MAX},
     call::{CallError, CallRules, Observation, Observe},
     debug::debug,
     permit::slot_guard::SlotGuard,
+    read_ahead::ReadAhead,
 };
 
 /// A middleware of `reqwest-middleware` that makes each request a [call](crate::Limiter::call): with a permit, reported, and tried
@@ -214,8 +216,8 @@ impl http_body::Body for Rejoined {
     }
 }
 
-/// The status and the headers. The body has to be read by whoever wants its code known: [`Answer::body`]. Until it has ended, or the response
-/// is dropped, it holds the slots of its call.
+/// The status and the headers. The body has to be read by whoever wants its code known: [`Answer::body`]. Until it has ended, it holds the
+/// slots of its call. The client reads 256 KiB ahead, so a small response frees them before you read it.
 impl Observe for Response {
     fn observe(&self) -> Observation {
         Observation::Answered(Answer::of(self.status(), self.headers()))
@@ -227,7 +229,10 @@ impl Observe for Response {
         let hold = |body: Body| match http_body::Body::is_end_stream(&body) {
             true => body,
             false => match given.take() {
-                Some(slots) => Body::wrap(slots.until_end_of(body)),
+                Some(slots) => match Handle::try_current() {
+                    Ok(runtime) => Body::wrap(ReadAhead::of(slots.until_end_of(body), &runtime)),
+                    Err(_) => Body::wrap(slots.until_end_of(body)),
+                },
                 None => body,
             },
         };

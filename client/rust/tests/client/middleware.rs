@@ -8,7 +8,7 @@ use reqwest_middleware::{ClientBuilder, ClientWithMiddleware, Middleware, Next};
 use tokio_stream::wrappers::ReceiverStream;
 use tollgate_client::{
     Answer, CallRules, Limiter, Outcome, Permit, PermitMiddleware, Retries,
-    v1::{ReleasePermitResponse, ReportFeedbackResponse},
+    v1::{ReleasePermitResponse, RenewPermitResponse, ReportFeedbackResponse},
 };
 
 use crate::fake::{Node, denied, eventually, granted, nobody, slot, wire};
@@ -191,6 +191,7 @@ async fn streaming(node: &Node) -> (Response, Chunks) {
 async fn with_slots() -> Node {
     let node = Node::in_memory().await;
     node.on_acquire(|_, n| granted(slot(&format!("p0-{n}"), Duration::from_secs(60))));
+    node.on_renew(|_, _| Ok(RenewPermitResponse { lease: Some(wire(Duration::from_secs(60))) }));
     node
 }
 
@@ -330,4 +331,27 @@ async fn where_nobody_listens_the_vendor_has_failed() {
     assert!(error.is_connect(), "{error:?}");
     let script = node.script();
     assert_eq!((script.releases[0].outcome(), &script.releases[0].feedback), (Outcome::ServerError, &None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_has_come_frees_its_slot_before_it_is_read() {
+    let node = with_slots().await;
+    let vendor = Vendor::answering([answer(200, "jane")]);
+    let response = vendor.behind(rules(&node)).get(URL).send().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(node.script().releases.len(), 1);
+    assert_eq!(response.content_length(), Some(4));
+    assert_eq!(response.text().await.unwrap(), "jane");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_response_is_read_as_fast_as_its_program_reads_it() {
+    let node = with_slots().await;
+    let chunk = |_| Ok::<_, std::io::Error>(http_body::Frame::data(bytes::Bytes::from(vec![0; 100_000])));
+    let body = Body::wrap(http_body_util::StreamBody::new(tokio_stream::iter((0..20).map(chunk))));
+    let response = Vendor::answering([answer(200, body)]).behind(rules(&node)).get(URL).send().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(node.script().releases.is_empty());
+    assert_eq!(response.bytes().await.unwrap().len(), 2_000_000);
+    eventually(|| node.script().releases.len() == 1).await;
 }

@@ -1,0 +1,83 @@
+//! Bodies that are read before the program asks for them.
+//!
+//! A response holds its slots until its body has ended. A program that collects many responses before it reads any would hold all slots for
+//! calls that the vendor has finished, and its other calls would wait in vain.
+
+use std::{
+    error::Error,
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+/// How much of a body is kept for a program that does not read it.
+const AHEAD_BYTES_MAX: usize = 256 << 10;
+
+type Read = Result<Frame<Bytes>, Box<dyn Error + Send + Sync>>;
+
+/// A body that a task reads.
+pub(crate) struct ReadAhead {
+    /// Each with the room that it takes. None: the end.
+    frames: mpsc::UnboundedReceiver<(Option<Read>, OwnedSemaphorePermit)>,
+    /// Bytes that the program has not read, if that is known.
+    left: Option<u64>,
+    has_ended: bool,
+    _reading: AbortOnDropHandle<()>,
+}
+
+impl ReadAhead {
+    pub(crate) fn of<B>(mut body: B, runtime: &Handle) -> ReadAhead
+    where
+        B: Body<Data = Bytes, Error = Box<dyn Error + Send + Sync>> + Unpin + Send + 'static,
+    {
+        let (sender, frames) = mpsc::unbounded_channel();
+        let (left, room) = (body.size_hint().exact(), Arc::new(Semaphore::new(AHEAD_BYTES_MAX)));
+        let reading = runtime.spawn(async move {
+            loop {
+                let read = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+                let frame = read.as_ref().and_then(|read| read.as_ref().ok());
+                let is_last = frame.is_none();
+                let bytes = frame.and_then(Frame::data_ref).map_or(0, Bytes::len).min(AHEAD_BYTES_MAX);
+                let Ok(taken) = room.clone().acquire_many_owned(bytes as u32).await else { return };
+                if sender.send((read, taken)).is_err() || is_last {
+                    return;
+                }
+            }
+        });
+        ReadAhead { frames, left, has_ended: false, _reading: AbortOnDropHandle::new(reading) }
+    }
+}
+
+impl Body for ReadAhead {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Read>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let cut = || Some(Err("the runtime that made the call ended before its response did".into()));
+        let read = ready!(self.frames.poll_recv(context)).map_or_else(cut, |(read, _)| read);
+        match &read {
+            Some(Ok(frame)) => {
+                let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
+                self.left = self.left.map(|left| left.saturating_sub(bytes));
+            }
+            _ => self.has_ended = true,
+        }
+        Poll::Ready(read)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.left.map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
