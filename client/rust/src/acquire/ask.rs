@@ -95,8 +95,7 @@ async fn keep_offering(offer: &Offer, mut acquire: Acquire, way: impl Decide) {
     if let Err(refused) = acquire.check() {
         return offer.put(Err(refused), None);
     }
-    let began = acquire.waits_since.unwrap_or_else(Moment::now);
-    let first_id = acquire.request.request_id.clone();
+    let (began, first_id) = (Moment::now(), acquire.request.request_id.clone());
     let (mut late, mut unclaimed, mut denials) = (0, 0, 0);
     loop {
         let since = Moment::now();

@@ -42,7 +42,7 @@ pub struct Acquire {
     pub(crate) wait: Option<Duration>,
     /// Tries that were made under this request id before it is asked with.
     pub(crate) tries_before: u32,
-    /// Since when it waits, if it has stood in line here, or a permit has come too late for it: it keeps its turn.
+    /// Since when it waits, if a permit has come too late for it: it keeps its turn.
     pub(crate) waits_since: Option<Moment>,
 }
 

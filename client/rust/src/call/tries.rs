@@ -163,11 +163,15 @@ impl Limiter {
 
     /// A permit that can be used now, or what another's call came to, or why there is neither.
     pub(super) async fn permit(&self, request: &Acquire) -> Result<Coalesced, Error> {
-        let mut asked = request.same();
-        let _place = request.client.lines().enter(&mut asked).await;
+        let place = request.client.lines().enter(request).await;
+        let mut asked = request.same().wait_up_to(request.wait_left().saturating_sub(place.waited));
         for _ in 1..LATE_MAX {
             match usable(ask::ask_coalesced(asked, ByCall).await) {
                 Err(Error::Unusable(_)) => asked = request.same().anew(),
+                Err(Error::Denied(mut denial)) => {
+                    denial.waited += place.waited;
+                    return Err(Error::Denied(denial));
+                }
                 decided => return decided,
             }
         }

@@ -2,12 +2,15 @@
 //!
 //! A resource's queue takes 5,000 requests of a consumer by default, and a connection 15,360. The cluster refuses the rest, which then poll,
 //! get in by chance, and keep out requests for other resources. The cluster serves requests of one kind in order anyway, so only the first
-//! of them need to be there. Those that follow say how long they have waited, and so keep their turn.
+//! of them need to be there.
+//!
+//! Those that follow do not claim their time in line as `waited_for`: they would overtake the first ones, whose way to the cluster took longer.
 
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -37,11 +40,13 @@ pub(crate) struct Place<'a> {
     lines: &'a Lines,
     kind: u64,
     turn: Option<OwnedSemaphorePermit>,
+    /// How long it stood in line.
+    pub(crate) waited: Duration,
 }
 
 impl Lines {
     /// Waits until the request may go to the cluster, or its wait is over: then the cluster decides it at once.
-    pub(crate) async fn enter(&self, acquire: &mut Acquire) -> Place<'_> {
+    pub(crate) async fn enter(&self, acquire: &Acquire) -> Place<'_> {
         let kind = kind(&acquire.request);
         let turns = {
             let mut lines = self.0.lock();
@@ -50,10 +55,12 @@ impl Lines {
             line.length += 1;
             line.turns.clone()
         };
-        let mut place = Place { lines: self, kind, turn: turns.clone().try_acquire_owned().ok() };
+        let mut place =
+            Place { lines: self, kind, turn: turns.clone().try_acquire_owned().ok(), waited: Duration::ZERO };
         if place.turn.is_none() && acquire.request.max_wait.is_some() {
-            acquire.waits_since = Some(Moment::now());
+            let since = Moment::now();
             place.turn = timeout(acquire.wait_left(), turns.acquire_owned()).await.ok().and_then(Result::ok);
+            place.waited = since.elapsed();
         }
         place
     }

@@ -111,6 +111,5 @@ async fn a_crowd_of_calls_waits_in_line_and_holds_up_no_others() {
     assert!(node.script().acquires.iter().all(|request| request.cost <= Some(1_000)), "the first ones ask");
     node.script().let_go();
     calls.join_all().await.into_iter().for_each(Result::unwrap);
-    let keeps_turn = |cost, waited_for: Option<_>| cost <= Some(1_000) || waited_for.is_some();
-    assert!(node.script().acquires.iter().all(|request| keeps_turn(request.cost, request.waited_for)));
+    assert!(node.script().acquires.iter().all(|request| request.waited_for.is_none()), "nobody overtakes");
 }
