@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tollgate_proto::v1::{self, permit_service_client::PermitServiceClient};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use crate::{
     client::Client,
@@ -32,8 +32,7 @@ pub(crate) async fn end(client: &Client, ending: Ending, deadline: Duration) -> 
         let ended = loop {
             let terms = Terms::at_once(deadline, Repeat::Freely);
             match read(attempt::call(client.nodes(), terms, |attempt| send(attempt, request.clone())).await) {
-                Err(Error::Invalid { violations, .. })
-                    if is_certain && leave_out(&mut request, &violations) => {}
+                Err(error) if is_certain && leave_out(&mut request, &error) => {}
                 ended => break ended,
             }
         };
@@ -57,7 +56,7 @@ pub(crate) fn in_background(client: &Client, request: v1::ReleasePermitRequest, 
 async fn end_later(client: &Client, mut request: v1::ReleasePermitRequest, held_until: End) {
     loop {
         match read(client.call_in_background(held_until, |attempt| send(attempt, request.clone())).await) {
-            Err(Error::Invalid { violations, .. }) if leave_out(&mut request, &violations) => {}
+            Err(error) if leave_out(&mut request, &error) => {}
             Err(error) => return tracing::debug!(%error, "a permit was not released; its lease ends it"),
             Ok(_) => return,
         }
@@ -83,9 +82,18 @@ fn read(answered: Result<Answered<v1::ReleasePermitResponse>, Failed>) -> Result
 }
 
 /// Leaves out what the cluster refuses; whether there was something to leave out.
-fn leave_out(request: &mut v1::ReleasePermitRequest, refused: &[Violation]) -> bool {
+fn leave_out(request: &mut v1::ReleasePermitRequest, error: &Error) -> bool {
+    let refused = match error {
+        Error::Invalid { violations, .. } if !violations.is_empty() => violations.clone(),
+        Error::Invalid { message, .. } => vec![whole(message)],
+        // The message is too large to be read.
+        Error::Other(status) if matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted) => {
+            vec![whole(status.message())]
+        }
+        _ => return false,
+    };
     let before = request.clone();
-    for Violation { field, description } in refused {
+    for Violation { field, description } in &refused {
         tracing::warn!(field, problem = description, "a permit is released without what the cluster refuses");
         match field.split(['.', '[']).next() {
             Some("cost") => request.cost = None,
@@ -99,4 +107,8 @@ fn leave_out(request: &mut v1::ReleasePermitRequest, refused: &[Violation]) -> b
         }
     }
     *request != before
+}
+
+fn whole(problem: &str) -> Violation {
+    Violation { field: "request".to_owned(), description: problem.to_owned() }
 }

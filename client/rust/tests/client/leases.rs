@@ -196,3 +196,12 @@ async fn a_release_that_came_too_early_says_the_same_later() {
     let reported = node.script().releases.last().unwrap().clone();
     assert_eq!((reported.outcome(), reported.cost), (Outcome::ClientError, Some(7)));
 }
+
+#[tokio::test]
+async fn a_result_too_large_to_be_read_keeps_no_slot() {
+    let node = Node::start().await;
+    node.on_acquire(|_, _| granted(slot("held", MINUTE)));
+    let permit = node.client().acquire("r").await.unwrap();
+    permit.release().result(vec![0; 5 << 20]).deadline(10 * MINUTE).await.unwrap();
+    assert_eq!(node.script().releases.len(), 1);
+}
