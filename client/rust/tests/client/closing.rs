@@ -76,7 +76,11 @@ async fn a_call_that_is_under_way_is_stopped_and_its_slot_is_free() {
     node.on_acquire(|_, _| granted(slot("held", MINUTE)));
     let limiter = Limiter::new(node.client());
     let calling = limiter.call("r", |_| std::future::pending::<Result<Answer, Answer>>());
-    let error = closed_while(&node, &limiter, calling).await.unwrap_err();
+    let close = async {
+        sleep(SECOND).await;
+        limiter.client().close().await;
+        assert!(!node.script().releases.is_empty(), "the slot is free before the program ends");
+    };
+    let error = tokio::join!(calling, close).0.unwrap_err();
     assert!(matches!(error, CallError::LeaseLost { .. }), "{error}");
-    assert!(!node.script().releases.is_empty());
 }
