@@ -120,7 +120,12 @@ func (c *Client) decide(ctx context.Context, request *Request, waited time.Durat
 		CoalesceKey: request.coalesceKey,
 	}
 	asked := &call{method: "PermitService/AcquirePermit", kind: acquireCall, deadline: deadlineDefault, wait: min(wait, waitMax), acquire: message, began: began}
+	// sentAt is when the first try since the last denial was made: nothing was granted before.
+	var sentAt time.Time
 	asked.message = func(waited time.Duration) any {
+		if sentAt.IsZero() {
+			sentAt = asked.began.Add(waited)
+		}
 		message.Attempt = asked.tries
 		if asked.wait > 0 {
 			message.WaitedFor = optional(min(waited, asked.wait).Truncate(time.Millisecond))
@@ -129,6 +134,7 @@ func (c *Client) decide(ctx context.Context, request *Request, waited time.Durat
 	}
 	for {
 		triedAt := time.Now()
+		sentAt = time.Time{}
 		var answer acquireAnswer
 		err := c.ask(ctx, asked, &answer)
 		switch {
@@ -138,10 +144,11 @@ func (c *Client) decide(ctx context.Context, request *Request, waited time.Durat
 			}
 			return nil, nil, err
 		case answer.Granted != nil:
-			waited := min(safe(time.Duration(answer.Granted.Waited)), since(asked.began))
+			// Only the wait at the node was measured by another clock. With a margin for all of it, every permit would be late after some minutes.
+			atNode := max(0, time.Duration(answer.Granted.Waited)-sentAt.Sub(asked.began))
 			// Nobody knows since when a permit counts that was granted before this call.
 			answer.Granted.isOld = answer.Granted.Replayed && request.RequestID != "" && asked.tries == 1
-			permit, err := newPermit(c, request, answer.Granted, asked.began.Add(waited))
+			permit, err := newPermit(c, request, answer.Granted, sentAt.Add(min(safe(atNode), since(sentAt))))
 			return permit, nil, err
 		case answer.Result != nil:
 			return nil, answer.Result, nil

@@ -184,7 +184,7 @@ func (n *fakeNode) acquire(ctx context.Context, message map[string]any) any {
 		}
 		if id != "" {
 			if n.isRate {
-				return map[string]any{"granted": map[string]any{"permitId": id, "useWithin": "0.250s", "resource": message["resource"]}}
+				return map[string]any{"granted": map[string]any{"permitId": id, "useWithin": "0.250s", "resource": message["resource"], "waited": message["waitedFor"]}}
 			}
 			granted := map[string]any{"permitId": id, "lease": optional(n.lease), "resource": message["resource"], "slots": []Slot{{Limit: "slots"}}, "replayed": isReplayed}
 			return map[string]any{"granted": granted}

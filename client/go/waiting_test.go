@@ -121,3 +121,16 @@ func TestARequestWhosePermitCameTooLateKeepsItsTurn(t *testing.T) {
 		t.Fatal(again)
 	}
 }
+
+func TestAPermitIsUsableHoweverLongItsRequestHadWaitedBefore(t *testing.T) {
+	node, client := startNode(t)
+	node.isRate = true
+	before := time.Now()
+	permit, _, err := client.decide(t.Context(), &Request{Resource: "hubspot/acme", MaxWait: Forever}, seniority)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if permit.grant.useUntil.Before(before) {
+		t.Fatal("its time was over before it was asked for")
+	}
+}
