@@ -45,6 +45,9 @@ func (c *Client) ask(ctx context.Context, call *call, answer any) error {
 		}
 		if !failed.isSilence() {
 			c.silence.end()
+		} else if failed.err.Reason != "" {
+			// A node without a leader is a node all the same.
+			c.silence.hasAnswered.Store(true)
 		}
 		if failed.verdict == final {
 			failed.err.Temporary = strings.HasPrefix(failed.err.Reason, "TOO_MANY_")

@@ -67,6 +67,7 @@ func (s *streams) open(node string) {
 		return
 	}
 	s.client.route.isKnown.Store(true)
+	s.client.silence.hasAnswered.Store(true)
 	before := s.current.Swap(opened)
 	s.mutex.Unlock()
 	if before != nil {
