@@ -64,6 +64,27 @@ type Denied struct {
 	Limit string
 	// RetryAfter is how long until there is room. 0: until an operator changes something.
 	RetryAfter time.Duration
+	// Calls are the calls that are paused or paced, if the vendor refused only some. Otherwise it is nil.
+	Calls *CallScope
+}
+
+// CallScope is the calls that have all of these labels. An empty label stands for any.
+type CallScope struct {
+	Key       string `json:"key" pb:"1"`
+	Operation string `json:"operation" pb:"2"`
+	Consumer  string `json:"consumer" pb:"3"`
+	Subject   string `json:"subject" pb:"4"`
+}
+
+// labels is a text such as: operation "get" and subject "jane".
+func (c *CallScope) labels() string {
+	var labels []string
+	for _, label := range [][2]string{{"operation", c.Operation}, {"consumer", c.Consumer}, {"subject", c.Subject}, {"key", c.Key}} {
+		if label[1] != "" {
+			labels = append(labels, fmt.Sprintf("%s %q", label[0], label[1]))
+		}
+	}
+	return strings.Join(labels, " and ")
 }
 
 func (d *Denied) Error() string {
@@ -76,6 +97,9 @@ func (d *Denied) Error() string {
 		when = fmt.Sprintf("ask again in %s", d.RetryAfter.Round(time.Millisecond))
 	}
 	reason := strings.ToLower(strings.ReplaceAll(d.Reason, "_", " "))
+	if d.Calls != nil {
+		reason = fmt.Sprintf("calls with %s are %s", d.Calls.labels(), reason)
+	}
 	return fmt.Sprintf("tollgate: no permit, %s: %s; %s, or let the request wait for longer (MaxWait, such as tollgate.Forever)", subject, reason, when)
 }
 

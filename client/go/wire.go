@@ -80,11 +80,12 @@ type deniedPermit struct {
 	Resource   string       `json:"resource" pb:"7"`
 	Limit      string       `json:"limit" pb:"2"`
 	RetryAfter span         `json:"retryAfter" pb:"4"`
+	Calls      *CallScope   `json:"calls" pb:"12"`
 }
 
 func (d *deniedPermit) toError() error {
 	reason := strings.TrimPrefix(string(d.Reason), "DENIAL_REASON_")
-	return &Denied{Reason: reason, Resource: d.Resource, Limit: d.Limit, RetryAfter: time.Duration(d.RetryAfter)}
+	return &Denied{Reason: reason, Resource: d.Resource, Limit: d.Limit, RetryAfter: time.Duration(d.RetryAfter), Calls: d.Calls}
 }
 
 type renewMessage struct {
