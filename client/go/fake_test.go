@@ -139,6 +139,10 @@ func (n *fakeNode) answer(ctx context.Context, method string, message map[string
 		if n.held[id].IsZero() {
 			return "PERMIT_ENDED"
 		}
+		if message["amounts"] != nil {
+			// No limit has dimensions.
+			return "INVALID_FIELD"
+		}
 		if method == "RenewPermit" {
 			n.held[id] = time.Now().Add(n.lease)
 			return map[string]any{"lease": optional(n.lease)}

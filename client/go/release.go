@@ -1,8 +1,11 @@
 package tollgate
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"reflect"
+	"strings"
 	"time"
 )
 
@@ -46,16 +49,42 @@ func (g *grant) endWithin(patience time.Duration, message releaseMessage) *under
 // release ends the permit and reports the vendor's response, also if the permit has ended before.
 func (g *grant) release(message releaseMessage, deadline time.Duration) (*understood, error) {
 	said, isEnded, err := g.client.release(message, deadline)
+	var refused *Error
 	switch {
 	case isEnded && message.Feedback != nil:
 		// The call has outlasted its permit, or the answer to an earlier try was lost.
 		reported := g.report(message.Outcome, message.Feedback)
 		return &reported, nil
-	case hasReason(err, "INVALID_FIELD"):
-		// Its slot is free all the same.
-		_, _, _ = g.client.release(releaseMessage{PermitID: g.id, Outcome: message.Outcome}, deadline)
+	case errors.As(err, &refused) && refused.Reason == "INVALID_FIELD" && message.leaveOut(refused.Violations):
+		// Its slot is free all the same, and the rest of the report counts.
+		said, again := g.release(message, deadline)
+		return said, cmp.Or(again, err)
 	}
 	return said, err
+}
+
+// leaveOut removes what the cluster has refused, and says whether there was something to remove. If no part is named, the vendor's response goes last.
+func (m *releaseMessage) leaveOut(refused []Violation) bool {
+	before := *m
+	for _, violation := range refused {
+		switch field := violation.Field; {
+		case field == "cost":
+			m.Cost = nil
+		case strings.HasPrefix(field, "amounts"):
+			m.Amounts = nil
+		case strings.HasPrefix(field, "feedback"):
+			m.Feedback = nil
+		case strings.HasPrefix(field, "result"):
+			m.Result, m.ResultTTL = nil, nil
+		}
+	}
+	if reflect.DeepEqual(*m, before) {
+		m.Cost, m.Amounts, m.Result, m.ResultTTL = nil, nil, nil, nil
+	}
+	if reflect.DeepEqual(*m, before) {
+		m.Feedback = nil
+	}
+	return !reflect.DeepEqual(*m, before)
 }
 
 // release ends a permit. isEnded: it had ended before.
