@@ -148,10 +148,12 @@ export class Asking {
   #toPermit(granted: NonNullable<AcquireResponse["granted"]>, triedAt: number): Permit {
     const { caller, holdings } = this.#context;
     // What a request may wait counts from its beginning, and everything else from its first try.
-    const from = this.#maxWait ? this.#began : triedAt;
-    const waited = Math.min(safe(fromDuration(granted.waited) ?? 0), now() - from);
+    const waitedHere = this.#maxWait ? triedAt - this.#began : 0;
+    // Only the wait at the node was measured by another clock. With a margin for all of it, every permit would be late after some minutes.
+    const waitedAtNode = Math.max(0, (fromDuration(granted.waited) ?? 0) - waitedHere);
+    const from = Math.min(triedAt + safe(waitedAtNode), now());
     const replayed = granted.replayed || this.#wasReplayed;
-    return new Permit(caller, holdings, { ...granted, replayed }, from + waited, this.#options);
+    return new Permit(caller, holdings, { ...granted, replayed }, from, this.#options);
   }
 
   readonly #returnUnwanted = ({ granted }: AcquireResponse): void => {
