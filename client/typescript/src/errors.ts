@@ -98,6 +98,14 @@ export interface ExhaustedLimit {
   requested: number;
 }
 
+/** The calls that have all of these labels. An empty label stands for any. */
+export interface CallScope {
+  key: string;
+  operation: string;
+  consumer: string;
+  subject: string;
+}
+
 /** There is no permit, and nothing was debited. `retryAfter` is when there will be room; without it, only an operator can end it. */
 export class Denied extends TollgateError {
   override name = "Denied";
@@ -107,16 +115,19 @@ export class Denied extends TollgateError {
   readonly exhausted: ExhaustedLimit[];
   /** The resource that this is about. */
   readonly resource: string;
+  /** The calls that are paused or paced, if the vendor refused only some. Other calls of the resource go on. */
+  readonly calls: CallScope | undefined;
 
   constructor(
     reason: string,
     message: string,
-    denial: { retryAfter?: number; limit: string; exhausted: ExhaustedLimit[]; resource: string },
+    denial: { retryAfter?: number; limit: string; exhausted: ExhaustedLimit[]; resource: string; calls?: CallScope },
   ) {
     super(reason, message, { retryAfter: denial.retryAfter, isTemporary: true });
     this.limit = denial.limit;
     this.exhausted = denial.exhausted;
     this.resource = denial.resource;
+    this.calls = denial.calls;
   }
 }
 

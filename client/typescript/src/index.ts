@@ -16,6 +16,7 @@ export type { Work } from "./call/try.js";
 export type { Match, Provider, WaterfallOptions } from "./call/waterfall.js";
 export { Client, type ClientOptions } from "./client.js";
 export {
+  type CallScope,
   Conflict,
   Denied,
   type ExhaustedLimit,

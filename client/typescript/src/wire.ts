@@ -1,6 +1,6 @@
 // The API's messages in protobuf's JSON, as far as this client reads them. Fields with default values are absent.
 import { checkTime } from "./check.js";
-import { Denied } from "./errors.js";
+import { type CallScope, Denied } from "./errors.js";
 
 export interface AcquireResponse {
   granted?: GrantedPermit;
@@ -27,6 +27,7 @@ export interface DeniedPermit {
   retryAfter?: string;
   pause?: { left?: string; reason?: string };
   resource?: string;
+  calls?: Partial<CallScope>;
 }
 
 export interface Feedback {
@@ -109,6 +110,8 @@ export function denied(denial: DeniedPermit, waited: number): Denied {
   const { limit = "", resource = "" } = denial;
   const retryAfter = fromDuration(denial.retryAfter);
   const subject = limit ? `limit ${limit} of ${resource}` : resource;
+  const calls = denial.calls && { key: "", operation: "", consumer: "", subject: "", ...denial.calls };
+  const what = calls ? heldCalls(reason, resource, calls) : `${subject} ${ENDS[reason] ?? reason}`;
   const why = denial.pause?.reason ? ` (${denial.pause.reason})` : "";
   const when = retryAfter === undefined ? "only an operator can end that" : `ask again in ${Math.ceil(retryAfter)} ms`;
   const exhausted = (denial.exhausted ?? []).map((limit) => ({
@@ -122,6 +125,13 @@ export function denied(denial: DeniedPermit, waited: number): Denied {
     waited > 0
       ? `or let the request wait for longer than ${Math.round(waited / 1_000)} s: \`maxWait: Infinity\` has no end, and \`pipeline\` waits for a day`
       : "or let the request wait (maxWait)";
-  const message = `no permit: ${subject} ${ENDS[reason] ?? reason}${why}; ${when}, ${advice}`;
-  return new Denied(reason, message, { retryAfter, limit, exhausted, resource });
+  const message = `no permit: ${what}${why}; ${when}, ${advice}`;
+  return new Denied(reason, message, { retryAfter, limit, exhausted, resource, calls });
+}
+
+function heldCalls(reason: string, resource: string, calls: CallScope): string {
+  // The reason of a pause names the calls.
+  if (reason === "PAUSED") return `some calls of ${resource} are paused`;
+  const labels = (["operation", "consumer", "subject", "key"] as const).filter((label) => calls[label]);
+  return `calls of ${resource} with ${labels.map((label) => `${label} "${calls[label]}"`).join(" and ")} are paced`;
 }
