@@ -24,3 +24,28 @@ test("a denial names the calls that are held", async (t) => {
     await assert.rejects(client.permit("hubspot"), expected);
   }
 });
+
+test("a release leaves out only what was refused", async (t) => {
+  const { cluster, client } = await start(t);
+  for (const [fields, kept] of [
+    [['amounts["misspelt"]'], ["cost", "feedback"]],
+    [["cost", "amounts"], ["feedback"]],
+    [["feedback.vendor"], ["cost", "amounts"]],
+    [["other"], ["feedback"]],
+    [["other", "other"], []],
+  ]) {
+    const permit = await client.permit("hubspot/acme");
+    cluster.faults = fields.map((field) => ({
+      method: "ReleasePermit",
+      fault: { reason: "INVALID_FIELD", code: "invalid_argument", status: 400, fieldViolations: [{ field }] },
+    }));
+    permit.answered({ status: 429, headers: { "retry-after": "7" } }, { cost: 2, amounts: { misspelt: 1 } });
+    const understood = await permit.release();
+    const told = cluster.told.get(permit.id);
+    assert.deepEqual(
+      ["cost", "amounts", "feedback"].filter((part) => part in told),
+      kept,
+    );
+    assert.equal(understood?.limited ?? false, kept.includes("feedback"));
+  }
+});

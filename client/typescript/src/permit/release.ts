@@ -63,12 +63,24 @@ export async function endPermit(
       // A call may outlast its permit, and its answer counts all the same. Without slots, that ends a minute after its grant.
       if (reason === "PERMIT_ENDED") return ending.answer && (await report(caller, call, ending));
       warn(`release ${reason}`, `a permit of ${call.resource} could not be released as told: ${messageOf(error)}`);
-      if (error instanceof InvalidRequest) await release(caller, call.permitId, { outcome: ending.outcome }, deadline);
+      const rest = error instanceof InvalidRequest && withoutRefused(ending, error);
+      if (rest) return await endPermit(caller, call, rest, deadline);
     } catch (error) {
       warn("release", `an answer of ${call.resource} could not be reported: ${messageOf(error)}`);
     }
     return undefined;
   }
+}
+
+/** The parts of an ending, by how their fields begin in the API. */
+const PARTS = { cost: "cost", amounts: "amounts", result: "result", answer: "feedback" } as const;
+
+/** Leaves out what the cluster has refused. If it names no part, the vendor's answer goes last. Undefined: there is nothing to leave out. */
+function withoutRefused(ending: Ending, { violations }: InvalidRequest): Ending | undefined {
+  const parts = (Object.keys(PARTS) as (keyof typeof PARTS)[]).filter((part) => isGiven(ending[part]));
+  const named = parts.filter((part) => violations.some(({ field }) => field.startsWith(PARTS[part])));
+  const dropped = [named, parts.filter((part) => part !== "answer"), parts].find((some) => some.length > 0);
+  return dropped && { ...ending, ...Object.fromEntries(dropped.map((part) => [part, undefined])) };
 }
 
 const messageOf = (error: unknown): string => (error instanceof Error ? error.message : String(error));
