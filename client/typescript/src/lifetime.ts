@@ -16,6 +16,13 @@ export class Lifetime {
     while (this.#closing) await this.#closing;
   }
 
+  /** Throws `CLOSED` after the end of the close, if there was one since `signal` was taken. */
+  async throwIfClosed(signal: AbortSignal): Promise<void> {
+    if (!signal.aborted) return;
+    await this.ready();
+    throw signal.reason;
+  }
+
   /**
    * Ends all that waits for the cluster, and then does `work`. The callers learn it afterwards, and in a later turn of the event loop: a program that
    * calls `process.exit()` after the close has ended by then, and one that handles no errors is not stopped by them too early.

@@ -28,6 +28,8 @@ interface Entry<R, T> {
   record: R;
   resolve: (result: T) => void;
   reject: (error: unknown) => void;
+  /** Aborted when the client is closed. */
+  closed: AbortSignal;
 }
 
 /** Gathers single records into a vendor's batches, with one permit each, and hands the results back one by one. */
@@ -68,7 +70,7 @@ export class Batch<R, T> {
   add(record: R): Promise<T> {
     if (this.#isClosed) return Promise.reject(invalid("record", "the batch is closed, and takes no more records"));
     return new Promise((resolve, reject) => {
-      this.#waiting.push({ record, resolve, reject });
+      this.#waiting.push({ record, resolve, reject, closed: this.#context.lifetime.signal });
       if (this.#waiting.length >= (this.#open + 1) * this.#size) this.#begin();
       else this.#timer ??= setTimeout(() => this.#begin(), this.#linger);
     });
@@ -117,6 +119,8 @@ export class Batch<R, T> {
       return [];
     };
     try {
+      const closed = this.#waiting[0]?.closed;
+      if (closed?.aborted) await this.#context.lifetime.throwIfClosed(closed);
       const { value, limited } = await call(this.#context, this.#resource, this.#rules, work);
       if (limited) throw limited;
       const records = taken ?? [];

@@ -45,6 +45,11 @@ export class Run<Task> {
     const { signal } = this.#stop;
     const unfollow = follow(this.#stop, this.#options.until);
     const forget = onAbort(signal, () => this.#wake());
+    const { lifetime } = this.#context;
+    const closed = lifetime.signal;
+    const forgetClose = onAbort(closed, () => {
+      if (!this.#isStopped) this.#fail(closed.reason);
+    });
     const stream = Symbol.asyncIterator in tasks ? tasks[Symbol.asyncIterator]() : tasks[Symbol.iterator]();
     try {
       while (!this.#isStopped) {
@@ -66,6 +71,8 @@ export class Run<Task> {
     }
     unfollow();
     forget();
+    forgetClose();
+    if (this.#problem?.error === closed.reason) await lifetime.throwIfClosed(closed);
     if (this.#problem) throw this.#problem.error;
     return this.#progress;
   }

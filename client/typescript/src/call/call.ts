@@ -2,7 +2,7 @@
 import { anyOf, follow, sleep } from "../abort.js";
 import { now } from "../clock.js";
 import type { Context } from "../context.js";
-import { Limited } from "../errors.js";
+import { Limited, TollgateError } from "../errors.js";
 import { acquire } from "../permit/acquire.js";
 import { retryAfter } from "../permit/answer.js";
 import { Permit } from "../permit/permit.js";
@@ -34,14 +34,23 @@ export async function call<T>(
   const { signal: waits, end } = anyOf(rules.until, ...rules.signals);
   const options = { ...rules.permit, signal: waits };
   const ask = sharing?.ask ?? (() => acquire(context, resource, options));
+  const closed = context.lifetime.signal;
+  const rest = async (milliseconds: number) => {
+    const { signal, end } = anyOf(waits, closed);
+    await sleep(milliseconds, signal).finally(end);
+  };
   try {
     for (let tries = 1; ; tries++) {
-      const permit = await patiently(ask, rules.patience, context.caller.nodes, waits);
+      const permit = await patiently(ask, rules.patience, context.caller.nodes, rest);
       if (!(permit instanceof Permit)) return permit;
       const { returned, pause } = await tryWith(context, permit, rules, work, tries, sharing);
       if (returned) return returned;
-      await sleep(pause, waits);
+      await rest(pause);
     }
+  } catch (error) {
+    // Callers learn of a close when it has ended.
+    if (error instanceof TollgateError && error.reason === "CLOSED") await context.lifetime.ready();
+    throw error;
   } finally {
     end();
   }

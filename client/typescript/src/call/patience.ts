@@ -1,5 +1,4 @@
 // Permits that are waited for through pauses and outages.
-import { sleep } from "../abort.js";
 import { now } from "../clock.js";
 import { TollgateError } from "../errors.js";
 
@@ -18,7 +17,7 @@ export async function patiently<T>(
   ask: () => Promise<T>,
   patience: number,
   nodes: { hasAnswered: boolean },
-  signal?: AbortSignal,
+  sleep: (milliseconds: number) => Promise<void>,
 ): Promise<T> {
   const endsAt = now() + patience;
   for (let denials = 0; ; denials++) {
@@ -26,10 +25,11 @@ export async function patiently<T>(
       return await ask();
     } catch (error) {
       if (!(error instanceof TollgateError) || !error.isTemporary || !nodes.hasAnswered) throw error;
+      if (error.reason === "CLOSED") throw error;
       const told = error.retryAfter ?? REST_MIN * 2 ** Math.min(denials, DOUBLINGS_MAX);
       const rest = Math.min(Math.max(told, REST_MIN), REST_MAX) * (1 + Math.random() / 2);
       if (now() + rest >= endsAt) throw error;
-      await sleep(rest, signal);
+      await sleep(rest);
     }
   }
 }

@@ -35,7 +35,9 @@ export async function waterfall<T>(
   if (providers.length === 0) throw invalid("providers", "name at least one");
   const failures: unknown[] = [];
   let left = providers;
+  const closed = context.lifetime.signal;
   while (left.length > 0) {
+    if (closed.aborted) await context.lifetime.throwIfClosed(closed);
     const [first, ...others] = left as [Provider<T>, ...Provider<T>[]];
     const { resource, call: _, ...asked } = first;
     const alternatives = others.map(({ call: _, ...other }) => other);

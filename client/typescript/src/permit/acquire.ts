@@ -26,12 +26,13 @@ export async function acquireOrShare(
   coalesceKey?: string,
 ): Promise<Permit | SharedResult> {
   const request = toAcquireRequest(resource, options, coalesceKey);
+  const closed = context.lifetime.signal;
   await beginning();
   const endsAt = now() + (options.maxWait ?? 0);
   for (;;) {
     await context.lifetime.ready();
     const left = Math.max(0, endsAt - now());
-    const { signal, end } = anyOf(options.signal, context.lifetime.signal);
+    const { signal, end } = anyOf(options.signal, closed);
     try {
       return await new Asking(context, request, options, Math.min(left, WAIT_MAX), signal).usable();
     } catch (error) {
