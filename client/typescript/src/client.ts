@@ -19,7 +19,7 @@ import { type Requests, type Send, sendBy } from "./cluster/requests.js";
 import type { Threads } from "./cluster/threads.js";
 import type { Context } from "./context.js";
 import { authorities, builtin, checkedToken, tokenFromEnvironment, variable } from "./environment.js";
-import { invalid } from "./errors.js";
+import { invalid, TollgateError } from "./errors.js";
 import { Holdings } from "./holdings.js";
 import { Lifetime } from "./lifetime.js";
 import { acquire } from "./permit/acquire.js";
@@ -34,6 +34,8 @@ import { UnreportedWork, type WorkReport } from "./unreported-work.js";
 const NODES_DEFAULT = "127.0.0.1:7600,127.0.0.1:7610,127.0.0.1:7620";
 
 const DEADLINE_DEFAULT = 10_000;
+
+const STOPPED = "the client was closed during this call, which the vendor may have carried out";
 
 /** Where the cluster is. */
 export interface ClientOptions {
@@ -173,12 +175,15 @@ export class Client {
 
   /**
    * Returns everything that the client holds. Call it at the end of a program, as on `SIGTERM`. Waiting requests leave their queues, permits are released,
-   * and running calls may end first. It takes no longer than the client's `deadline`; leases end the rest.
+   * and running calls have half of the client's `deadline` to end. Then those with slots are stopped, and the slots go back. It takes no longer than the
+   * `deadline`; leases end the rest.
    */
   async close(): Promise<void> {
     const { caller, deadline, holdings, lifetime } = this.#context;
     const giveBack = async () => {
       holdings.giveBack({ underWay: false });
+      await within(deadline / 2, holdings.idle());
+      await holdings.stopCalls(new TollgateError("CLOSED", STOPPED), deadline / 4);
       await holdings.idle();
       // Permits may be on their way to requests that have just left their queues.
       await caller.close();

@@ -1,5 +1,6 @@
 // What a client holds of the cluster and has under way, so that all of it goes back at the end: when the client is closed, and when the program
 // has nothing more to do.
+import { within } from "./abort.js";
 
 /** How long a program that has nothing more to do goes on for what the cluster has not taken back. Its leases end the rest. */
 const EXIT_PATIENCE = 5_000;
@@ -27,6 +28,8 @@ function watchForExit(): void {
 /** Something that goes back at the end. */
 export interface Held {
   giveBack: () => void;
+  /** Stops the call that uses it. */
+  stop?: (reason: Error) => void;
   /** A call uses it, at whose end it goes back. */
   isUnderWay: boolean;
 }
@@ -49,6 +52,14 @@ export class Holdings {
   /** Gives back what is held; what calls use only if `underWay`. */
   giveBack({ underWay }: { underWay: boolean }): void {
     for (const held of [...this.#held]) if (underWay || !held.isUnderWay) held.giveBack();
+  }
+
+  /** Stops the calls that hold slots, and gives the slots back, after `patience` at the latest. */
+  async stopCalls(reason: Error, patience: number): Promise<void> {
+    for (const held of [...this.#held]) held.stop?.(reason);
+    // A call that ends now releases its permit itself, with its result for other workers.
+    await within(patience, this.idle());
+    this.giveBack({ underWay: true });
   }
 
   /** Something is under way that the end waits for, until the returned function is called. */

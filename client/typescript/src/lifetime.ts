@@ -2,6 +2,9 @@
 import { TollgateError } from "./errors.js";
 import { ownTurn } from "./event-loop.js";
 
+/** Whether an error says that the client was closed. */
+export const isClosed = (error: unknown): boolean => error instanceof TollgateError && error.reason === "CLOSED";
+
 export class Lifetime {
   #stop = new AbortController();
   #closing: Promise<void> | undefined;

@@ -58,3 +58,29 @@ test("requests that have not begun yet are ended as well", async (t) => {
   await client.close();
   assert.equal(await ended, "CLOSED");
 });
+
+const never = () => new Promise(() => {});
+
+test("calls that outlast a close are stopped, and their slots go back", async (t) => {
+  const { cluster, client } = await start(t, { deadline: 4_000 });
+  const signals = [];
+  const under = (result) => (permit) => {
+    signals.push(permit.signal);
+    return result();
+  };
+  const stream = await client.call(
+    "a",
+    under(() => new ReadableStream({ pull: never })),
+  );
+  const calls = [
+    client.call("a", { idempotent: true }, under(never)),
+    client.share("a", { coalesceKey: "once", idempotent: false }, under(never)),
+  ].map((call) => call.catch(({ reason }) => reason));
+  await until(() => signals.length === 3);
+  await client.close();
+  assert.equal(cluster.held.size, 0);
+  assert(signals.every(({ aborted }) => aborted));
+  assert(cluster.results.has("once"), "nobody else makes that call again");
+  assert.deepEqual(await Promise.all(calls), ["CLOSED", "CLOSED"]);
+  await stream.cancel();
+});

@@ -2,7 +2,8 @@
 import { anyOf, follow, sleep } from "../abort.js";
 import { now } from "../clock.js";
 import type { Context } from "../context.js";
-import { Limited, TollgateError } from "../errors.js";
+import { Limited } from "../errors.js";
+import { isClosed } from "../lifetime.js";
 import { acquire } from "../permit/acquire.js";
 import { retryAfter } from "../permit/answer.js";
 import { Permit } from "../permit/permit.js";
@@ -49,7 +50,7 @@ export async function call<T>(
     }
   } catch (error) {
     // Callers learn of a close when it has ended.
-    if (error instanceof TollgateError && error.reason === "CLOSED") await context.lifetime.ready();
+    if (isClosed(error)) await context.lifetime.ready();
     throw error;
   } finally {
     end();

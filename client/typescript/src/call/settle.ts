@@ -1,6 +1,7 @@
 // Reporting the result of a call, and releasing its permit.
 import { within } from "../abort.js";
 import type { Context } from "../context.js";
+import { isClosed } from "../lifetime.js";
 import type { Permit } from "../permit/permit.js";
 import { type Ending, RELEASE_DEADLINE, report, type Understood } from "../permit/release.js";
 import type { Rules } from "./options.js";
@@ -31,7 +32,7 @@ export async function settle<T>(
   const ending: Ending = { outcome: tried.outcome, answer, vendor: rules.permit.vendor, ...permit.told.spent };
   const mayBeAtWork = tried.observation.kind === "unanswered" && permit.slots.length > 0;
   // The lease would keep the next one from making a call that many want.
-  if (mayBeAtWork && rules.keepsSlot && !sharing && !permit.isOver) {
+  if (mayBeAtWork && rules.keepsSlot && !sharing && !permit.isOver && !isClosed(permit.signal.reason)) {
     // The vendor may count the call until it is done with it, so the slot is free only when the lease ends. The fleet hears of it at once.
     permit.leaveToLease();
     return within(RELEASE_PATIENCE, holdings.run(report(caller, permit.call, ending).then(() => undefined)));

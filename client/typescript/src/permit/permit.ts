@@ -216,7 +216,7 @@ export class Permit {
       // The answer counts once, also if the program releases the permit afterwards.
       told.answer = undefined;
     };
-    const held: Held = { giveBack, isUnderWay: false };
+    const held: Held = { giveBack, stop: (reason) => stop.deref()?.abort(reason), isUnderWay: false };
     const forget = holdings.add(held);
     const onLost = (error: Error) => {
       forget();
