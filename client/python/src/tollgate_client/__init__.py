@@ -12,6 +12,7 @@ from tollgate_client.async_client import AsyncClient
 from tollgate_client.client import Client
 from tollgate_client.engine.grant import Understood
 from tollgate_client.errors import (
+    CallScope,
     CameTooLate,
     Conflict,
     Denied,
@@ -43,6 +44,7 @@ __all__ = [
     "AsyncPermit",
     "AsyncPipeline",
     "AsyncTransport",
+    "CallScope",
     "CameTooLate",
     "Client",
     "Conflict",

@@ -22,6 +22,15 @@ class TollgateError(Exception):
         """When to ask again, in seconds; None if nobody knows."""
 
 
+class CallScope(NamedTuple):
+    """The calls that have all of these labels. An empty label stands for any."""
+
+    key: str = ""
+    operation: str = ""
+    consumer: str = ""
+    subject: str = ""
+
+
 class Denied(TollgateError):
     """There is no permit now, and nothing was spent: ask again after `retry_after`, or with a `max_wait`."""
 
@@ -36,6 +45,9 @@ class Denied(TollgateError):
         """The resource that has room first."""
         self.limit: str = self.details.get("limit", "")
         """The limit that has no room; empty when the reason is not a limit."""
+        calls = self.details.get("calls")
+        self.calls = None if calls is None else CallScope(*(calls.get(label, "") for label in CallScope._fields))
+        """The calls that are paused or paced, if the vendor refused only some. Other calls of the resource go on."""
 
     @classmethod
     def of(cls, denied: Mapping[str, Any]) -> Denied:
@@ -135,7 +147,7 @@ def _why(denied: Denied) -> str:
             return f"limit {denied.limit!r} has no room"
         case "PAUSED":
             reason = details.get("pause", {}).get("reason")
-            return "it is paused" + (f" ({reason})" if reason else "")
+            return ("it is paused" if denied.calls is None else "some calls are paused") + (f" ({reason})" if reason else "")
         case "KEY_UNAVAILABLE":
             return "no key is active"
         case "BUDGET_EXHAUSTED":
@@ -146,6 +158,9 @@ def _why(denied: Denied) -> str:
             return "somebody else is making the call"
         case "CIRCUIT_OPEN":
             return "the vendor fails, and is left alone for a while"
+        case "PACED" if denied.calls is not None:
+            labels = (f"{name} {label!r}" for name, label in denied.calls._asdict().items() if label)
+            return f"calls with {' and '.join(labels)} are paced"
         case "PACED":
             return "after trouble with the vendor, permits are granted slowly"
         case other:
