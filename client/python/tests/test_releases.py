@@ -38,6 +38,15 @@ def test_what_cannot_be_reported_costs_no_result_and_no_slot(node, client, tell)
     node.wait_for(lambda: not node.held)
 
 
+@pytest.mark.parametrize("wrong", [("429",), (None,), (200, None)], ids=str)
+def test_a_wrong_answer_is_named_and_keeps_no_slot(node, client, wrong):
+    node.slots, node.lease = 1, "60s"
+    permit = client.permit("a")
+    with pytest.raises(tollgate.InvalidRequest, match=r"status|headers"), permit:
+        permit.answered(tollgate.Answer(*wrong))
+    node.wait_for(lambda: not node.held)
+
+
 def test_a_callback_for_a_lost_lease_may_fail_or_use_the_client(node, client, monkeypatch):
     monkeypatch.setattr(threading, "excepthook", lambda _: None)
     node.slots, node.lease = 1, "0.900s"

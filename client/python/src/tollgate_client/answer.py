@@ -11,6 +11,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from tollgate_client.errors import invalid
+
 # What vendors' names for headers that speak of limits have in common: `X-RateLimit-Reset`, `Sforce-Limit-Info`,
 # `x-minute-requests-left`. A header too many does no harm: the cluster reads those that it knows.
 _MARKS = ("retry-after", "limit", "requests-left", "quota", "usage", "remaining", "reset")
@@ -28,6 +30,13 @@ class Answer:
     status: int
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
+
+    def __post_init__(self) -> None:
+        # The release would fail on these, and keep the slot.
+        if not isinstance(self.status, int):
+            raise invalid("status", f"must be a status of HTTP as a number, such as 200, not {self.status!r}")
+        if not hasattr(self.headers, "items"):
+            raise invalid("headers", f"must be a mapping of names to values, not {type(self.headers).__name__}")
 
     @classmethod
     def of(cls, response: Any) -> Answer | None:
