@@ -13,7 +13,7 @@ from tollgate_client import clock
 from tollgate_client.engine.cluster import Cluster, Message
 from tollgate_client.engine.grant import Grant
 from tollgate_client.engine.permit_stream import LeftToStream
-from tollgate_client.engine.tries import Tries
+from tollgate_client.engine.tries import OWN_WAIT_MIN, Tries
 from tollgate_client.errors import Denied, OutcomeUnknown, TollgateError
 from tollgate_client.request import MAX_WAIT_MAX, PermitRequest, Priority
 
@@ -26,9 +26,6 @@ UNHEARD_DEADLINE = 60.0
 
 # By then every node has noticed that a caller has gone.
 SECOND_LOOK_AFTER = 1.0
-
-# What a request has waited in this program before its first try, if that matters.
-OWN_WAIT_MIN = 0.01
 
 _URGENCY = {Priority.HIGH: 0, Priority.MEDIUM: 1, Priority.LOW: 2}
 

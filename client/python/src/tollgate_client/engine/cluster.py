@@ -167,7 +167,8 @@ class Cluster:
         # What the node gives a call anyway need not be said.
         left = tries.ends_at - now
         timeout = left if left < TIMEOUT_DEFAULT + tries.held(now) - 1 else None
-        answer = await stream.call(method, body, tries.timeout(now), left, timeout, unheard)
+        waits_since = tries.asked_at if tries.max_wait else None
+        answer = await stream.call(method, body, tries.timeout(now), left, timeout, unheard, waits_since)
         if not isinstance(answer, Fault):
             self._nodes.answered(stream.node)
         elif self._is_nodes(answer):

@@ -18,7 +18,7 @@ from typing import Any
 from tollgate_client import clock
 from tollgate_client.engine.fault import Fault
 from tollgate_client.engine.http2 import DuplexRequest
-from tollgate_client.engine.tries import TRY_TIMEOUT
+from tollgate_client.engine.tries import OWN_WAIT_MIN, TRY_TIMEOUT
 
 Message = Mapping[str, Any]
 
@@ -62,6 +62,8 @@ class _OpenCall:
     answer: asyncio.Future[Message | Fault]
     unheard: Callable[[Message | None], object] | None
     """Takes the answer if the caller has given up; None: it was lost."""
+    waits_since: float | None
+    """When a request that may wait for its turn was first made."""
     is_sent: bool = False
 
 
@@ -114,13 +116,14 @@ class PermitStream:
         left: float,
         timeout: float | None = None,
         unheard: Callable[[Message | None], object] | None = None,
+        waits_since: float | None = None,
     ) -> Message | Fault:
         """Makes a call. A node that is busy with many has all the time that is `left`, one that answers nothing only the
         `patience`. `timeout` is what it is told; default: its own."""
         answer: asyncio.Future[Message | Fault] = asyncio.get_running_loop().create_future()
         self.used_at = clock.now()
         now = self.used_at
-        call = _OpenCall(next(self._ids), method, message, timeout, now + patience, now + left, answer, unheard)
+        call = _OpenCall(next(self._ids), method, message, timeout, now + patience, now + left, answer, unheard, waits_since)
         self._open[call.id] = call
         (self._acquires if method == "PermitService/AcquirePermit" else self._urgent).append(call)
         self._flush_soon()
@@ -175,11 +178,11 @@ class PermitStream:
         request = self._request
         while request is not None and request.is_writable and (self._urgent or self._acquires or self._cancelled):
             calls: list[str] = []
-            size = 0
+            size, now = 0, clock.now()
             while (outbox := self._urgent or self._acquires) and len(calls) < CALLS_MAX and size < BYTES_MAX:
                 call = outbox.popleft()
                 if call.id in self._open:
-                    calls.append(_encode(_to_wire(call)))
+                    calls.append(_encode(_to_wire(call, now)))
                     size += len(calls[-1])
             cancelled, self._cancelled = self._cancelled[:CALLS_MAX], self._cancelled[CALLS_MAX:]
             if calls or cancelled:
@@ -254,7 +257,11 @@ def _answer(call: _OpenCall, answer: Message) -> Message | Fault:
     return message
 
 
-def _to_wire(call: _OpenCall) -> Message:
+def _to_wire(call: _OpenCall, now: float) -> Message:
     call.is_sent = True
-    wire = {"id": call.id, STREAMED[call.method][0]: call.message}
+    message = call.message
+    if call.waits_since is not None and now - call.waits_since > OWN_WAIT_MIN:
+        # A node orders requests by this, so all that travel together count it up to the same moment.
+        message = {**message, "waitedFor": clock.to_wire(now - call.waits_since)}
+    wire = {"id": call.id, STREAMED[call.method][0]: message}
     return wire if call.timeout is None else wire | {"timeout": clock.to_wire(call.timeout)}

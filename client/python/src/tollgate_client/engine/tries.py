@@ -18,6 +18,9 @@ PATIENCE_MAX = 4
 # No try begins with less time than this: its answer would come too late, and leave open what became of it.
 ANSWER_MIN = 0.25
 
+# What a request has waited in this program before its first try, if that matters.
+OWN_WAIT_MIN = 0.01
+
 # Pauses between tries: the first failover is quick, a long outage is not made worse.
 PAUSE_MIN = 0.01
 PAUSE_MAX = 0.5
