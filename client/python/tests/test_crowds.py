@@ -5,9 +5,11 @@ import time
 
 import pytest
 
+import tollgate_client as tollgate
 from tollgate_client import clock
 from tollgate_client.engine import cluster, thread
 from tollgate_client.engine.acquire import decide
+from tollgate_client.engine.admission import Admission
 from tollgate_client.request import PermitRequest
 
 pytestmark = pytest.mark.parametrize("way", ["stream"], indirect=True)
@@ -15,6 +17,8 @@ pytestmark = pytest.mark.parametrize("way", ["stream"], indirect=True)
 
 def test_requests_that_travel_together_keep_their_order(node, client, monkeypatch):
     """A node orders them by what they have waited. Here each takes longer to prepare than the next one is younger."""
+    node.wait_for(lambda: client.permit("a").release() or node.messages, 60)
+    node.forget()
     pick = cluster.Cluster._pick
     monkeypatch.setattr(cluster.Cluster, "_pick", lambda self: time.sleep(0.01) or pick(self))
 
@@ -26,3 +30,46 @@ def test_requests_that_travel_together_keep_their_order(node, client, monkeypatc
     thread.wait(ask())
     by_turn = sorted(node.of("AcquirePermit"), key=lambda request: -clock.from_wire(request["waitedFor"]))
     assert [request["subject"] for request in by_turn] == list("01234")
+
+
+def test_a_burst_is_not_granted_while_its_event_loop_cannot_use_it(node):
+    async def run():
+        async with tollgate.AsyncClient(node.address) as client:
+
+            async def call():
+                async with client.permit("a", max_wait=120):
+                    pass
+
+            calls = asyncio.gather(*(call() for _ in range(600)))
+            await asyncio.sleep(0)
+            # The event loop is busy until all that was asked for is granted.
+            node.wait_for(lambda: node.calls and not client._cluster.background.waiting, 60)
+            granted = len(node.of("AcquirePermit"))
+            await calls
+            assert granted <= 100
+
+    asyncio.run(run())
+
+
+def test_close_ends_a_burst(node):
+    async def run():
+        client = tollgate.AsyncClient(node.address)
+        asking = asyncio.gather(*(client.permit("a", max_wait=120) for _ in range(2000)), return_exceptions=True)
+        await asyncio.sleep(0)
+        await client.close()
+        assert isinstance((await asking)[-1], tollgate.Stopped)
+
+    asyncio.run(run())
+
+
+def test_a_crowd_is_let_in_by_parts_and_holds_up_no_other_resource(way):
+    async def run():
+        admission = Admission(cluster.STREAM_PLACES)
+        crowd = [asyncio.create_task(admission.enter("a", (1, number), 60)) for number in range(600)]
+        other = asyncio.create_task(admission.enter("b", (1, 600), 60))
+        await asyncio.sleep(0)
+        assert other.done()
+        assert not crowd[-1].done()
+        assert all(await asyncio.gather(*crowd)), "those that wait at the cluster make room"
+
+    asyncio.run(run())

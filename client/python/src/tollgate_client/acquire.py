@@ -11,6 +11,7 @@ from functools import partial
 from typing import cast
 
 from tollgate_client import clock, seldom
+from tollgate_client.burst import Begin
 from tollgate_client.engine import thread
 from tollgate_client.engine.acquire import SharedResult, decide, urgency
 from tollgate_client.engine.cluster import Cluster
@@ -43,8 +44,10 @@ def acquire(
     asked_at = clock.now()
     ends_at = asked_at + request.patience
     id = request.request_id
+    closes = cluster.background.closes
+    yield Begin()
     for late in itertools.count(1):
-        decided, start = yield Engine(_decide_in_turn(cluster, request, asked_at, permits), stop)
+        decided, start = yield Engine(_decide_in_turn(cluster, request, asked_at, permits, closes), stop)
         if isinstance(decided, SharedResult):
             return decided
         permit = cast(BasePermit, decided)
@@ -71,8 +74,10 @@ def acquire(
 
 
 async def _decide_in_turn(
-    cluster: Cluster, request: PermitRequest, asked_at: float, permits: type[BasePermit]
+    cluster: Cluster, request: PermitRequest, asked_at: float, permits: type[BasePermit], closes: int
 ) -> tuple[BasePermit | SharedResult, Start | None]:
+    if cluster.background.closes != closes:
+        raise Stopped("the client was closed")
     starts, unless_closed = cluster.starts.get(request.resource), cluster.background.unless_closed
     if starts is None:
         return await unless_closed(decide(cluster, request, asked_at, permits)), None

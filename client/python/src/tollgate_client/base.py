@@ -60,6 +60,7 @@ class BaseClient:
         weakref.finalize(self, _close_later, self._cluster).atexit = False
 
     async def _close(self) -> None:
+        self._cluster.background.closes += 1
         await self._cluster.background.give_all_back(self._config.deadline)
         await self._cluster.close()
 

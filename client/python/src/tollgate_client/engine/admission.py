@@ -10,6 +10,11 @@ from collections import Counter
 Order = tuple[int, float]
 """How urgent a request is, and when it was made: the lowest goes first."""
 
+# So many requests of a resource are let in at once. More follow as these are answered, or after a while without an answer: then
+# they wait at the cluster. Thousands at once, as when a stream opens, would be granted faster than their answers can be read.
+FRESH_MAX = 128
+FRESH_FOR = 0.1
+
 
 class Admission:
     """Lets requests in, first come first served. For the engine's loop only.
@@ -22,6 +27,9 @@ class Admission:
         self._places = places
         self._open: Counter[str] = Counter()
         self._open_in_all = 0
+        self._fresh: Counter[str] = Counter()
+        self._answered: set[str] = set()
+        self._ageing: asyncio.TimerHandle | None = None
         self._queues: dict[str, list[tuple[Order, int, asyncio.Future[bool]]]] = {}
         self._numbers = itertools.count()
 
@@ -58,15 +66,29 @@ class Admission:
         self._open[resource] -= 1
         if not self._open[resource]:
             del self._open[resource]
+        if self._fresh[resource]:
+            self._fresh[resource] -= 1
+            self._answered.add(resource)
+        self._fill()
+
+    def _age(self) -> None:
+        self._fresh = +Counter({resource: self._fresh[resource] for resource in self._answered})
+        self._answered.clear()
+        self._ageing = asyncio.get_running_loop().call_later(FRESH_FOR, self._age) if self._fresh else None
+        self._fill()
+
+    def _fill(self) -> None:
         for waiting in sorted(self._queues, key=lambda waiting: self._queues[waiting][0]) if self._queues else ():
             self._let_in(waiting)
 
     def _has_room(self, resource: str) -> bool:
-        return self._open[resource] < self._places - self._open_in_all
+        return self._fresh[resource] < FRESH_MAX and self._open[resource] < self._places - self._open_in_all
 
     def _take(self, resource: str) -> None:
         self._open[resource] += 1
         self._open_in_all += 1
+        self._fresh[resource] += 1
+        self._ageing = self._ageing or asyncio.get_running_loop().call_later(FRESH_FOR, self._age)
 
     def _let_in(self, resource: str) -> None:
         queue = self._queues[resource]

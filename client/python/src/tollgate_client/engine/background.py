@@ -30,6 +30,8 @@ class Background:
         self.debts: set[Debt] = set()
         self.is_ending = False
         """The program has ended."""
+        self.closes = 0
+        """How often the client was closed. A request that was made before a close does not begin after it."""
         self.waiting: set[asyncio.Task[Any]] = set()
         """Callers that wait for a permit, or to ask for one."""
         self._tasks: set[asyncio.Task[Any]] = set()
