@@ -108,3 +108,19 @@ def test_a_late_permit_of_a_repeated_try_goes_back_unless_another_caller_may_hav
     thread.wait(client._cluster.background.idle(20))
     assert [released["permitId"] for released in node.released] == returned
     permit.release()
+
+
+def test_close_ends_a_request_whose_denial_has_just_arrived(node):
+    node._answer = lambda *_: PAUSED
+
+    async def run():
+        client = tollgate.AsyncClient(node.address)
+        asking = asyncio.ensure_future(client.permit("a", max_wait=float("inf")))
+        await asyncio.sleep(0)
+        # The event loop is busy until the denial is there, and the client is closed.
+        node.wait_for(lambda: node.calls and not client._cluster.background.waiting)
+        thread.wait(client._close())
+        with pytest.raises(tollgate.Stopped):
+            await asyncio.wait_for(asking, 20)
+
+    asyncio.run(run())

@@ -76,8 +76,7 @@ def acquire(
 async def _decide_in_turn(
     cluster: Cluster, request: PermitRequest, asked_at: float, permits: type[BasePermit], closes: int
 ) -> tuple[BasePermit | SharedResult, Start | None]:
-    if cluster.background.closes != closes:
-        raise Stopped("the client was closed")
+    cluster.background.check_open(closes)
     starts, unless_closed = cluster.starts.get(request.resource), cluster.background.unless_closed
     if starts is None:
         return await unless_closed(decide(cluster, request, asked_at, permits)), None
@@ -98,7 +97,7 @@ def acquire_patiently(
     cluster: Cluster, request: PermitRequest, permits: type[BasePermit], patience: float, stop: Stop | None = None
 ) -> Steps[tuple[BasePermit | SharedResult, float]]:
     """Asks again for what is denied, or not decided, for so long; and what is left of that time then."""
-    denials = 0
+    denials, closes = 0, cluster.background.closes
     while True:
         asked_at = clock.now()
         try:
@@ -114,7 +113,7 @@ def acquire_patiently(
             log.info("there is no permit yet; it is asked for again in %.0f s: %s", rest, error)
         patience -= spent
         denials += 1
-        yield Engine(cluster.background.pause(rest), stop)
+        yield Engine(cluster.background.pause(rest, closes), stop)
 
 
 def acquire_permit(cluster: Cluster, request: PermitRequest, permits: type[BasePermit]) -> Steps[BasePermit]:

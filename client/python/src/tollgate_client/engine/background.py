@@ -54,8 +54,15 @@ class Background:
         finally:
             self.waiting.discard(task)
 
-    async def pause(self, seconds: float) -> None:
+    def check_open(self, closes: int) -> None:
+        """Raises `Stopped` if the client was closed since `closes` was read, while the caller was between two waits."""
+        if closes != self.closes:
+            raise Stopped("the client was closed")
+
+    async def pause(self, seconds: float, closes: int | None = None) -> None:
         """Waits before a permit is asked for again, unless the client is closed meanwhile."""
+        if closes is not None:
+            self.check_open(closes)
         await self.unless_closed(asyncio.sleep(seconds))
 
     def spawn(self, doing: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
