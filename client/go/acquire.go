@@ -62,7 +62,9 @@ func (c *Client) acquire(ctx context.Context, request Request) (*Permit, *shared
 		}
 		cause := lateCause(permit)
 		warnOfLatePermits(cause, request.Resource)
-		c.inBackground(func() { _ = permit.ReleaseWith(Ending{Outcome: NotSent}) })
+		// Not by a release of the permit, which does nothing once its lease counts as lost here.
+		permit.grant.leave()
+		c.giveBackLater(nil, &grantedPermit{PermitID: permit.ID})
 		if late >= lateMin && time.Since(began) >= request.MaxWait {
 			return nil, nil, &Error{Reason: "TOO_LATE", Message: "permits come too late to be used: " + cause, Temporary: true}
 		}
