@@ -96,12 +96,12 @@ bench-idle:
 
 # What a permit costs a program in Python, TypeScript, Go and Rust, beside a plain GET
 bench-clients:
-    cargo build --profile production --workspace --bin tollgate --example client-cost
+    cargo build --release --workspace --bin tollgate --example client-cost
     tools/bench/clients/run
 
 # How much of a vendor's rate workers get, for each kind of limit; then buckets again, on disks that take 20 ms longer for a sync
 bench-shares:
-    cargo build --release --workspace --bins
+    cargo build --release --workspace --bin tollgate --bench shares
     cc -shared -fPIC -o target/slow_sync.so tests/e2e/benches/slow_sync.c -ldl
     cargo bench --workspace --bench shares
     LD_PRELOAD="$PWD/target/slow_sync.so" cargo bench --workspace --bench shares -- bucket
