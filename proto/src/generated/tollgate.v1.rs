@@ -448,7 +448,7 @@ pub struct ReleasePermitRequest {
         ::prost::alloc::string::String,
         u64,
     >,
-    /// What the vendor answered. The whole fleet heeds it: see ReportFeedback.
+    /// What the vendor answered. All workers adapt to it: see ReportFeedback.
     #[prost(message, optional, tag = "5")]
     pub feedback: ::core::option::Option<VendorFeedback>,
     /// With a `coalesce_key`: the result of the call, for the others who wait for it. Any 0 to 16,384 bytes; an empty
@@ -1136,7 +1136,7 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "RenewPermit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a permit, and tells how the vendor call went. Its slots are free at once.
+        /// Ends a permit, and reports how the vendor call went. Its slots are free at once.
         ///
         /// When a gRPC retry policy repeats a release whose answer was lost, the repetition is answered as the first try was. If
         /// you repeat a release yourself, read PERMIT_ENDED as success. (So does a node answer that has recently restarted or
@@ -1171,8 +1171,8 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "ReleasePermit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells what a vendor answered, apart from a release: while the permit is still held, after it has ended, or for a
-        /// call that had no permit. The whole fleet then heeds it, as it heeds feedback in a release. For example, if the
+        /// Reports what a vendor answered, apart from a release: while the permit is still held, after it has ended, or for a
+        /// call that had no permit. All workers adapt to it, as they do to feedback in a release. For example, if the
         /// vendor says to wait, nobody is granted a permit for so long. Reports may come late and in any order. What follows
         /// from which answer is in `docs/FEEDBACK.md`.
         ///
@@ -1206,8 +1206,8 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "ReportFeedback"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells what became of work, so that monitoring can raise an alarm: tasks that failed for good, and records that were
-        /// sent many at a time. It is not for what a vendor answered to a call: that is told by ReleasePermit or
+        /// Reports the results of work, so that monitoring can raise an alarm: tasks that failed for good, and records that were
+        /// sent many at a time. It is not for what a vendor answered to a call: report that by ReleasePermit or
         /// ReportFeedback. Clients of Tollgate do this by themselves, for their pipelines and batches.
         ///
         /// The called node counts it in its metrics, or the leader if the resource is so new that the called node does not
@@ -1379,7 +1379,7 @@ pub mod permit_service_server {
             tonic::Response<super::RenewPermitResponse>,
             tonic::Status,
         >;
-        /// Ends a permit, and tells how the vendor call went. Its slots are free at once.
+        /// Ends a permit, and reports how the vendor call went. Its slots are free at once.
         ///
         /// When a gRPC retry policy repeats a release whose answer was lost, the repetition is answered as the first try was. If
         /// you repeat a release yourself, read PERMIT_ENDED as success. (So does a node answer that has recently restarted or
@@ -1397,8 +1397,8 @@ pub mod permit_service_server {
             tonic::Response<super::ReleasePermitResponse>,
             tonic::Status,
         >;
-        /// Tells what a vendor answered, apart from a release: while the permit is still held, after it has ended, or for a
-        /// call that had no permit. The whole fleet then heeds it, as it heeds feedback in a release. For example, if the
+        /// Reports what a vendor answered, apart from a release: while the permit is still held, after it has ended, or for a
+        /// call that had no permit. All workers adapt to it, as they do to feedback in a release. For example, if the
         /// vendor says to wait, nobody is granted a permit for so long. Reports may come late and in any order. What follows
         /// from which answer is in `docs/FEEDBACK.md`.
         ///
@@ -1415,8 +1415,8 @@ pub mod permit_service_server {
             tonic::Response<super::ReportFeedbackResponse>,
             tonic::Status,
         >;
-        /// Tells what became of work, so that monitoring can raise an alarm: tasks that failed for good, and records that were
-        /// sent many at a time. It is not for what a vendor answered to a call: that is told by ReleasePermit or
+        /// Reports the results of work, so that monitoring can raise an alarm: tasks that failed for good, and records that were
+        /// sent many at a time. It is not for what a vendor answered to a call: report that by ReleasePermit or
         /// ReportFeedback. Clients of Tollgate do this by themselves, for their pipelines and batches.
         ///
         /// The called node counts it in its metrics, or the leader if the resource is so new that the called node does not
@@ -2005,7 +2005,7 @@ pub struct Resource {
     /// When to leave a vendor that fails alone. Absent: never.
     #[prost(message, optional, tag = "14")]
     pub circuit_breaker: ::core::option::Option<CircuitBreaker>,
-    /// How to heed what the vendor answers. Absent: with the defaults.
+    /// How to respond to the vendor's answers. Absent: with the defaults.
     #[prost(message, optional, tag = "15")]
     pub feedback: ::core::option::Option<FeedbackRules>,
     /// Set by the server: circuits and paces that are not as usual, by key. Ignored in requests.
@@ -2083,8 +2083,8 @@ pub struct CircuitBreaker {
     #[prost(message, optional, tag = "9")]
     pub probe_timeout: ::core::option::Option<::prost_types::Duration>,
 }
-/// How to heed what the vendor answers. The full rate below is the highest that the limits allow in the long run, or the
-/// rate of just now if that is higher.
+/// How to respond to the vendor's answers. The full rate below is the highest that the limits allow in the long run, or
+/// the current rate if that is higher.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FeedbackRules {
     /// After a pause by the vendor or an outage, permits come back slowly: the rate rises to the full one within this
@@ -2471,7 +2471,7 @@ pub struct PauseResourceResponse {
     #[prost(message, optional, tag = "1")]
     pub resource: ::core::option::Option<Resource>,
 }
-/// Ends a pause, and what came of the vendor's answers.
+/// Ends a pause, and what the vendor's answers caused.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResumeResourceRequest {
     /// The resource. Required.
@@ -3121,7 +3121,7 @@ pub mod resource_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a resource with the state of its limits and its permits. Whoever holds one is answered PERMIT_ENDED. Create
+        /// Removes a resource with the state of its limits and its permits. Clients that hold one get PERMIT_ENDED. Create
         /// the resource again to reset it.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; ABORTED STALE_GENERATION.
@@ -3177,7 +3177,7 @@ pub mod resource_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ResourceService", "PauseResource"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a pause at once, and everything that came of the vendor's answers: waits, circuits, paces, and limits that are
+        /// Ends a pause at once, and everything that the vendor's answers caused: waits, circuits, paces, and limits that are
         /// held or tightened. With a key, only that key's. Without one, those of the resource and all its keys, but not the
         /// pauses that operators ordered for single keys. What others had used stays debited. It is no error when nothing is
         /// paused.
@@ -3320,7 +3320,7 @@ pub mod resource_service_server {
             &self,
             request: tonic::Request<super::UpdateResourceRequest>,
         ) -> std::result::Result<tonic::Response<super::Resource>, tonic::Status>;
-        /// Removes a resource with the state of its limits and its permits. Whoever holds one is answered PERMIT_ENDED. Create
+        /// Removes a resource with the state of its limits and its permits. Clients that hold one get PERMIT_ENDED. Create
         /// the resource again to reset it.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; ABORTED STALE_GENERATION.
@@ -3340,7 +3340,7 @@ pub mod resource_service_server {
             tonic::Response<super::PauseResourceResponse>,
             tonic::Status,
         >;
-        /// Ends a pause at once, and everything that came of the vendor's answers: waits, circuits, paces, and limits that are
+        /// Ends a pause at once, and everything that the vendor's answers caused: waits, circuits, paces, and limits that are
         /// held or tightened. With a key, only that key's. Without one, those of the resource and all its keys, but not the
         /// pauses that operators ordered for single keys. What others had used stays debited. It is no error when nothing is
         /// paused.
@@ -4094,7 +4094,7 @@ pub mod planning_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Tells how long some work would take, which limit holds it up, and when it would be done. It counts what is in use
+        /// Estimates how long some work would take, which limit holds it up, and when it would be done. It counts what is in use
         /// now, what waits already, budgets, schedules and pauses, and assumes that nobody else asks meanwhile. Nothing is
         /// reserved or changed.
         ///
@@ -4144,7 +4144,7 @@ pub mod planning_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PlanningServiceServer.
     #[async_trait]
     pub trait PlanningService: std::marker::Send + std::marker::Sync + 'static {
-        /// Tells how long some work would take, which limit holds it up, and when it would be done. It counts what is in use
+        /// Estimates how long some work would take, which limit holds it up, and when it would be done. It counts what is in use
         /// now, what waits already, budgets, schedules and pauses, and assumes that nobody else asks meanwhile. Nothing is
         /// reserved or changed.
         ///
