@@ -4,10 +4,10 @@ use std::{thread, time::Duration};
 
 use tokio::{
     runtime::{Builder, Runtime},
-    task::yield_now,
+    task::JoinHandle,
 };
 use tollgate_client::{
-    Client, Outcome,
+    Client, Error, Outcome, Permit,
     v1::{GrantedPermit, RenewPermitResponse},
 };
 
@@ -30,14 +30,22 @@ fn lasting(node: &Node, use_within: Duration) {
     });
 }
 
+/// A task that has asked, and has no answer yet: on a busy machine, that could arrive before the task first looks for it.
+async fn begin_asking(client: &Client, node: &Node) -> JoinHandle<Result<Permit, Error>> {
+    node.script().holds = true;
+    let asking = tokio::spawn(client.acquire("r").wait_up_to(60 * SECOND).into_future());
+    eventually(|| node.script().held == 1).await;
+    node.script().let_go();
+    asking
+}
+
 #[test]
 fn a_task_that_comes_late_finds_a_permit_that_can_be_used() {
     let (program, _outer, node) = program();
     lasting(&node, SECOND);
     let client = node.client();
     let permit = program.block_on(async {
-        let asking = tokio::spawn(client.acquire("r").wait_up_to(60 * SECOND).into_future());
-        yield_now().await;
+        let asking = begin_asking(&client, &node).await;
         thread::sleep(3 * SECOND);
         asking.await.unwrap().unwrap()
     });
@@ -56,15 +64,14 @@ fn a_future_that_nobody_polls_takes_no_more_permits() {
     lasting(&node, Duration::from_millis(200));
     let client = node.client();
     program.block_on(async {
-        let _asking = tokio::spawn(client.acquire("r").wait_up_to(60 * SECOND).into_future());
-        yield_now().await;
+        let _asking = begin_asking(&client, &node).await;
         let mut counts = vec![0];
         while counts.len() < 3 || counts[counts.len() - 2] != counts[counts.len() - 1] {
             thread::sleep(2 * SECOND);
             counts.push(node.script().acquires.len());
         }
         let asked = counts[counts.len() - 1];
-        assert!((2..40).contains(&asked), "{counts:?}");
+        assert!((3..40).contains(&asked), "{counts:?}");
     });
 }
 

@@ -224,7 +224,8 @@ async fn closing_a_client_returns_what_its_program_holds() {
     let waiting = tokio::spawn(client.acquire("r").wait_up_to(LEASE).into_future());
     eventually(|| node.script().held == 1).await;
     client.close().await;
-    assert_eq!((slots.held(), node.script().held), (0, 0));
+    assert_eq!(slots.held(), 0);
+    eventually(|| node.script().held == 0).await;
     assert_eq!(waiting.await.unwrap().unwrap_err().to_string(), "no node can answer: the client was closed");
     assert!(!permit.is_held());
     calling.abort();
