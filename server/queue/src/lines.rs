@@ -241,6 +241,11 @@ impl Lines {
         }
     }
 
+    /// Whether a waiter keeps its places from requests of its own priority.
+    pub fn is_held_among_equals(&self) -> bool {
+        self.holder.as_ref().is_some_and(|holder| holder.among_equals)
+    }
+
     /// Others may have come before the waiter that keeps places.
     fn review_holder(&mut self, line: &Line) {
         let Some(holder) = self.holder.as_ref().filter(|holder| holder.among_equals) else { return };

@@ -208,8 +208,8 @@ impl ResourceQueue {
         passages.iter().map(|passage| &passage.line).find(is_blocked)
     }
 
-    /// The candidate has to wait behind others that stand in the line.
-    pub fn give_way(&mut self, candidate: &Candidate, line: &Line, passages: &[Passage]) {
+    /// The candidate has to wait behind others that stand in the line. Its passages are those of so long ago.
+    pub fn give_way(&mut self, candidate: &Candidate, line: &Line, passages: &[Passage], ago: Span) {
         let due = self.lines.due_in(line);
         let soon = Some(due.map_or(RECHECK_AFTER, |due| due.min(RECHECK_AFTER)));
         let (line, due) = match candidate.any_key_instead_of(line, passages) {
@@ -219,6 +219,7 @@ impl ResourceQueue {
         };
         match own_share_instead_of(line, passages) {
             Some((home, covered_in)) => {
+                let covered_in = covered_in.saturating_sub(ago);
                 self.lines.keep_place(line, candidate.at(line, passages));
                 self.stand(candidate, home, Some(due.map_or(covered_in, |due| due.min(covered_in))))
             }
@@ -252,6 +253,7 @@ impl ResourceQueue {
 
     fn stand(&mut self, candidate: &Candidate, line: &Line, frees_in: Option<Span>) {
         let Some(flow) = self.flows.get_mut(&candidate.flow) else { return };
+        let was_held = self.lines.is_held_among_equals();
         if candidate.from.as_ref() != Some(line) {
             (flow.stands, flow.since) = (Some(line.clone()), self.lines.now().monotonic);
             if let Some(from) = &candidate.from {
@@ -262,6 +264,8 @@ impl ResourceQueue {
         match self.lines.next(line).filter(|next| next.flow == candidate.flow) {
             // Here its age gives it precedence, which it did not have in the line that it came from.
             Some(next) if next.is_aged && !candidate.is_aged => self.lines.put_on_agenda(line),
+            // It may have given way to a claim that has ended because it stands here.
+            Some(_) if was_held && !self.lines.is_held_among_equals() => self.lines.put_on_agenda(line),
             Some(_) => self.lines.mark_checked(line, frees_in),
             None => self.lines.check(line),
         }

@@ -131,7 +131,7 @@ impl<C> WaitingQueue<C> {
         let acquire = &parked.waiter.acquire;
         // Nobody's turn came before it waited.
         round.catch_up_to(parked.arrived_at.entered_at(parked.waiter.waited_for));
-        let stamp = round.at.stamp;
+        let (stamp, behind) = (round.at.stamp, round.now.monotonic.saturating_sub(round.at.monotonic));
         // Another request may have used its request id since it began to wait.
         let is_repeated = round.limiter.is_repeated(stamp, acquire);
         let limiter = rehearsal.as_ref().filter(|_| !is_repeated).unwrap_or(round.limiter);
@@ -145,7 +145,6 @@ impl<C> WaitingQueue<C> {
             Ok(Err(denial)) => {
                 round.checks_left = round.checks_left.saturating_sub(1);
                 let mut obstacle = limiter.obstacle(stamp, &denial, acquire);
-                let behind = round.now.monotonic.saturating_sub(round.at.monotonic);
                 if let Some(frees_in) = obstacle.frees_in.filter(|frees_in| *frees_in <= behind)
                     && !behind.is_zero()
                     && round.checks_left > 0
@@ -160,7 +159,7 @@ impl<C> WaitingQueue<C> {
             Ok(Ok(passages)) => match resource_queue.blocked_at(candidate, &passages) {
                 Some(line) => {
                     round.checks_left = round.checks_left.saturating_sub(1);
-                    resource_queue.give_way(candidate, line, &passages);
+                    resource_queue.give_way(candidate, line, &passages, behind);
                 }
                 None if is_repeated => {
                     self.propose_with_duplicates(resource, candidate, &passages, alternative, round);

@@ -61,6 +61,61 @@ fn a_newcomer_keeps_the_place_in_which_it_gave_way() {
     world.end();
 }
 
+/// A request gave way to one that kept its places. By entering that line it came first there, which ended the other's claim, and
+/// nobody checked it again.
+#[test]
+fn a_request_that_ends_the_claim_to_which_it_gave_way_goes_on() {
+    let bucket = TokenBucket { capacity: 5, refill_amount: 1, refill_period: Span::from_secs(1) };
+    let limit: LimitParts = (LimitKind::TokenBucket(bucket), Scope::Resource, None, false);
+    let mut acme = resource("acme", vec![limit], AGEING);
+    acme.feedback.ramp = Span::ZERO;
+    let name = acme.name.clone();
+    let story = [
+        Event::Widen(name.clone()),
+        ask("sync", 1, Priority::High, "", 0),
+        ask("sync", 1, Priority::High, "", 0),
+        ask("export", 4, Priority::Medium, "", 2),
+        ask("export", 3, Priority::Medium, "blue", 30),
+        Event::Answer(name, CallOutcome::Ok, Some(Span::from_secs(1))),
+        ask("sync", 1, Priority::Medium, "", 30),
+        Event::Release(1, None, CallOutcome::Ok),
+        Event::Late(Span::from_secs(1)),
+    ];
+    let mut world = World::new(vec![acme]);
+    for event in &story {
+        world.happen(event);
+        world.check();
+    }
+    world.end();
+}
+
+/// A request gave way while turns were caught up, and the time until its reserve covers it was counted from now instead of then.
+#[test]
+fn a_reserve_that_refilled_while_nothing_was_applied_is_used_at_once() {
+    let bucket = |capacity, refill_amount| -> LimitParts {
+        let bucket = TokenBucket { capacity, refill_amount, refill_period: Span::from_secs(1) };
+        (LimitKind::TokenBucket(bucket), Scope::Resource, None, false)
+    };
+    let acme = Resource {
+        budgets: budgets(&bucket(5, 1)),
+        ..resource("acme", vec![bucket(5, 1), bucket(4, 2)], AGEING)
+    };
+    let story = [
+        ask("sync", 2, Priority::High, "", 0),
+        Event::Widen(acme.name.clone()),
+        ask("sync", 2, Priority::High, "", 0),
+        ask("sync", 1, Priority::Medium, "", 30),
+        ask("export", 4, Priority::High, "", 30),
+        Event::Late(Span::from_secs(2)),
+    ];
+    let mut world = World::new(vec![acme]);
+    for event in &story {
+        world.happen(event);
+        world.check();
+    }
+    world.end();
+}
+
 /// A request was to be checked again because its call had ended, but was granted before that, as the last
 /// waiter of all. Its resource, for which nobody waited any more, stayed on the agenda for ever.
 #[test]
