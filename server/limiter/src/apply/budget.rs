@@ -29,10 +29,19 @@
 use super::{budget_claim::Claim, operations, request::Demand};
 use crate::{
     model::{
-        Acquire, Budget, BudgetCause, BudgetName, Label, Limit, LimitKind, Resource, Span, Stamp, Violation,
+        Acquire, Budget, BudgetCause, BudgetName, Label, Limit, LimitKind, LimitName, Resource, Span, Stamp,
+        Violation,
     },
     state::ResourceState,
 };
+
+impl Resource {
+    /// Whether any budget has a reserve of that limit.
+    pub(super) fn has_reserves_of(&self, limit: &LimitName) -> bool {
+        let mut shares = self.budgets.iter().flat_map(|budget| &budget.shares);
+        shares.any(|share| share.limit == *limit && share.reserve_percent > 0)
+    }
+}
 
 /// The budgets of a resource as they apply to one consumer.
 #[derive(Clone, Copy)]

@@ -214,7 +214,10 @@ fn debit(
                     counter.expect_report(&debit);
                 }
                 if rules >= Rules::BUCKETS_EXPECT_LATE_CALLS {
-                    counter.expect_late_calls();
+                    // Reserves must be there at any time. While they are not used, they are room for late calls, too.
+                    counter.expect_late_calls(
+                        !definition.has_reserves_of(&definition.limits[demand.limit].name),
+                    );
                 }
                 let whole = Whole { terms, counter: Some(counter) };
                 let budget = budget_context.map(|budget_context| {

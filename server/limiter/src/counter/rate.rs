@@ -118,10 +118,10 @@ impl RateCounter {
         }
     }
 
-    /// Calls may arrive late at a vendor whose bucket is as full as this one.
-    pub fn expect_late_calls(&mut self) {
+    /// Whether a bucket keeps room for calls that arrive late at a vendor whose bucket is as full as this one.
+    pub fn expect_late_calls(&mut self, expects: bool) {
         if let RateCounter::TokenBucket(counter) = self {
-            counter.expect_late_calls();
+            counter.expect_late_calls(expects);
         }
     }
 

@@ -70,11 +70,10 @@ impl Rules<'_> {
 }
 
 impl TokenBucketCounter {
-    /// From now on, calls count wherever they may arrive.
-    pub(super) fn expect_late_calls(&mut self) {
-        if !crate::seeded_bug!("no-room-for-late-calls") {
-            self.refilled.get_or_insert(0);
-        }
+    /// Whether calls count wherever they may arrive, from now on.
+    pub(super) fn expect_late_calls(&mut self, expects: bool) {
+        let expects = expects && !crate::seeded_bug!("no-room-for-late-calls");
+        self.refilled = expects.then(|| self.refilled.unwrap_or(0));
     }
 
     /// What is missing from the capacity and what is kept back, as long as nothing but time passes.

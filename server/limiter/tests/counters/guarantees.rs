@@ -69,7 +69,7 @@ proptest! {
         let most = u128::from(bucket.capacity - 1) * period / 2 / u128::from(bucket.refill_amount);
         let tolerance = Span(late.min(u64::try_from(most).unwrap()));
         let mut history = History::new(LimitRules { tolerance, ..rules });
-        history.counter.expect_late_calls();
+        history.counter.expect_late_calls(true);
         steps.iter().for_each(|step| history.take(step));
         let (mut level, mut at) = (u128::from(bucket.capacity) * period, 0);
         for (arrival, amount) in arrivals(&history, &delays) {
