@@ -4100,7 +4100,7 @@ pub mod planning_service_client {
         ///
         /// It assumes that others keep their slots until their leases end, and that calls are spread evenly over the subjects,
         /// for which nobody else calls. Estimates of up to 2,000 calls are exact, others within about 1 %, or several percent
-        /// where several limits hold the work up in turn.
+        /// where several limits hold the work up in turn. Work that takes few windows can be off by one of them.
         ///
         /// Work that can never be done, or takes over 400 days, is an answer, not an error.
         ///
@@ -4150,7 +4150,7 @@ pub mod planning_service_server {
         ///
         /// It assumes that others keep their slots until their leases end, and that calls are spread evenly over the subjects,
         /// for which nobody else calls. Estimates of up to 2,000 calls are exact, others within about 1 %, or several percent
-        /// where several limits hold the work up in turn.
+        /// where several limits hold the work up in turn. Work that takes few windows can be off by one of them.
         ///
         /// Work that can never be done, or takes over 400 days, is an answer, not an error.
         ///
