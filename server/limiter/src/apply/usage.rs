@@ -2,7 +2,7 @@
 
 use super::{Limiter, budget_usage};
 use crate::{
-    counter::{Slots, Terms},
+    counter::{RateCounter, Slots, Terms},
     model::{
         ClusterTime, CounterFigures, HeldSlot, Label, LimitFigures, ResourceName, ResourceUsage, Span, Stamp,
     },
@@ -86,7 +86,12 @@ pub(super) fn figures(
     let (terms, reported) = (state.terms(at), &state.limits[at].reported);
     let (counters, scope_values) = match &state.limits[at].counters {
         Counters::Rate(scoped) => {
-            let wanted = scoped.iter().filter(|(value, _)| wanted(value));
+            // An idle counter is dropped, even while the vendor holds its value.
+            let fresh = RateCounter::fresh(terms, now);
+            let dropped = reported.restricted(now.cluster).filter(|value| scoped.get(value).is_none());
+            let dropped: Vec<_> = dropped.map(|value| (value, &fresh)).collect();
+            let count = scoped.len() + dropped.len();
+            let wanted = scoped.iter().chain(dropped).filter(|(value, _)| wanted(value));
             let figures = wanted.map(|(value, counter)| CounterFigures {
                 scope_value: value.clone(),
                 amount: limit.kind.amount(),
@@ -101,7 +106,7 @@ pub(super) fn figures(
                 held_for: reported.held_for(value, now.cluster),
                 pace: reported.pace(value, now.cluster),
             });
-            (least_available(figures, max), scoped.len())
+            (least_available(figures, max), count)
         }
         Counters::Slots(scoped) => {
             let wanted = scoped.iter().filter(|(value, _)| wanted(value));
@@ -143,6 +148,9 @@ fn least_available(figures: impl Iterator<Item = CounterFigures>, max: usize) ->
 }
 
 fn sort(figures: &mut Vec<CounterFigures>, max: usize) {
-    figures.sort_by(|a, b| (a.available, &a.scope_value).cmp(&(b.available, &b.scope_value)));
+    // Nothing is available of what the vendor holds.
+    let available =
+        |of: &CounterFigures| if of.held_for.is_zero() { of.available } else { of.available.min(0) };
+    figures.sort_by(|a, b| (available(a), &a.scope_value).cmp(&(available(b), &b.scope_value)));
     figures.truncate(max);
 }

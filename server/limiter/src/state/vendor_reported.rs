@@ -98,6 +98,12 @@ impl VendorReported {
         self.by_value.get(value).map_or(Span::ZERO, |reported| reported.held_until.since(now))
     }
 
+    /// The values that are held, or come back by a ramp.
+    pub(crate) fn restricted(&self, now: ClusterTime) -> impl Iterator<Item = &Label> {
+        let values = self.by_value.keys();
+        values.filter(move |value| !self.held_for(value, now).is_zero() || self.pace(value, now).is_some())
+    }
+
     /// How long until the next request can be granted, exactly: while the value is held, and during the ramp after it.
     pub(crate) fn wait(&self, value: &Label, now: ClusterTime) -> Span {
         let Some(reported) = self.by_value.get(value) else { return Span::ZERO };

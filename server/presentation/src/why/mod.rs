@@ -83,7 +83,7 @@ impl State {
 
 fn all_well(usage: &GetResourceUsageResponse) -> String {
     let counters = usage.limits.iter().flat_map(|limit| limit.counters.iter().map(move |of| (limit, of)));
-    let fullest = counters.max_by_key(|(_, counter)| percent_used(counter));
+    let fullest = counters.max_by_key(|(_, counter)| (percent_used(counter), counter.used));
     match fullest {
         Some((limit, counter)) if counter.used > 0 => format!(
             "Permits are granted: every limit has room. Most is used of `{}`: {} of {}.",
