@@ -17,6 +17,7 @@ export class Pulse {
   /** Something has arrived. */
   heard(): void {
     this.#heardAt = now();
+    this.#pingedAt = undefined;
   }
 
   /** Call it now and then. False: the node is silent. */
@@ -25,10 +26,7 @@ export class Pulse {
     if (this.#pingedAt !== undefined) return time - this.#pingedAt < SILENCE_MAX;
     if (time - this.#heardAt < SILENCE_MAX) return true;
     this.#pingedAt = time;
-    this.#session.ping(() => {
-      this.heard();
-      this.#pingedAt = undefined;
-    });
+    this.#session.ping(() => this.heard());
     return true;
   }
 }

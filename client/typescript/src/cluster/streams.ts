@@ -1,16 +1,20 @@
 // Which nodes have a stream that stands. Where none does, as behind a proxy that speaks only HTTP/1.1, calls are requests of their own.
 import { backgroundTimer } from "../abort.js";
 import { now } from "../clock.js";
+import { afterReading } from "../event-loop.js";
 import { type Channel, headersOf } from "./exchange.js";
 import type { Http2, Http2Session } from "./http2.js";
 import type { Nodes } from "./nodes.js";
 import { CONTENT_TYPE, PermitStream } from "./stream.js";
 
-/** A node that was connected and did not accept a stream, as an old one, or the proxy before it, is asked again so much later. */
-const REFUSED_FOR = 60_000;
-
 /** After a connection that broke or could not be made. */
 const BROKEN_FOR = 500;
+
+/**
+ * Each connection in a row that accepts no stream doubles that time, up to this. One alone proves nothing: a node that dies or is slow looks like a
+ * proxy without HTTP/2.
+ */
+const REFUSED_FOR_MAX = 60_000;
 
 /** How long a stream may take to stand. A proxy that collects the whole request first never lets it. */
 const OPENING_MAX = 10_000;
@@ -32,6 +36,8 @@ export class Streams {
   #tokenCheckedAt = Number.NEGATIVE_INFINITY;
   /** Until when no other stream is tried. */
   readonly #restsUntil = new Map<string, number>();
+  /** Connections in a row that accepted no stream. */
+  readonly #refusals = new Map<string, number>();
   readonly #nodes: Nodes;
   readonly #expect: (isOpening: boolean) => void;
 
@@ -71,11 +77,16 @@ export class Streams {
       this.#restsUntil.set(node, Number.POSITIVE_INFINITY);
       return undefined;
     }
+    let isOpening = true;
+    // In a busy program the node's answer may be there, and not read yet.
+    const unlessSettled = (work: () => void, after: number) =>
+      backgroundTimer(() => afterReading(() => isOpening && work()), after);
     const timers = [
-      backgroundTimer(() => session.destroy(), OPENING_MAX),
-      backgroundTimer(() => this.#expect(false), OPENING_USUAL),
+      unlessSettled(() => session.destroy(), OPENING_MAX),
+      unlessSettled(() => this.#expect(false), OPENING_USUAL),
     ];
     const settled = () => {
+      isOpening = false;
       for (const timer of timers) clearTimeout(timer);
       this.#expect(false);
     };
@@ -87,7 +98,9 @@ export class Streams {
       leader: (address) => this.#nodes.learn(node, address),
       ended: ({ wasConnected, wasAccepted }) => {
         this.#byNode.delete(node);
-        this.#restsUntil.set(node, now() + (wasConnected && !wasAccepted ? REFUSED_FOR : BROKEN_FOR));
+        const refusals = wasConnected && !wasAccepted ? (this.#refusals.get(node) ?? 0) + 1 : 0;
+        this.#refusals.set(node, refusals);
+        this.#restsUntil.set(node, now() + Math.min(BROKEN_FOR * 2 ** refusals, REFUSED_FOR_MAX));
         settled();
       },
     });
