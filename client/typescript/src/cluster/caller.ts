@@ -1,7 +1,6 @@
 // Calls to the cluster: tries, one after the other, until one is answered or the deadline has passed.
 import { backgroundTimer, follow, sleep } from "../abort.js";
 import { now } from "../clock.js";
-import { Unavailable } from "../errors.js";
 import { watchEventLoop } from "../event-loop.js";
 import { type Channel, exchange, Failure, type Question, type Reply } from "./exchange.js";
 import { Fault } from "./fault.js";
@@ -19,9 +18,6 @@ const HELD_MAX = 240_000;
 
 /** The same while others wait for a connection, so that requests for one busy resource do not keep all connections. */
 const HELD_MAX_CROWDED = 2_000;
-
-const BUSY =
-  "too many requests of this program wait for a connection, and this one was not sent: nodes before which a proxy speaks only HTTP/1.1 take fewer at a time";
 
 /** The longest deadline. */
 const DEADLINE_MAX = 3_600_000;
@@ -42,6 +38,8 @@ export interface Call<T = unknown> {
   once?: boolean;
   /** No program goes on for another try. */
   inBackground?: boolean;
+  /** It is sent even if its deadline has passed while it waited in this program. */
+  mustBeSent?: boolean;
   requestId?: string;
   /** Calls of one line wait behind one another, and share connections. */
   line?: string;
@@ -111,9 +109,9 @@ export class Caller {
     const lanes = method === "PermitService/AcquirePermit" ? this.#acquires : this.#others;
     const leave = stream ? undefined : await lanes.enter(call.line ?? "", signal);
     if (!stream && !leave) return undefined;
-    if (tries.left <= 0) {
+    if (tries.left <= 0 && !(call.mustBeSent && tries.extend())) {
       leave?.();
-      throw new Unavailable("OVERLOADED", BUSY, { isTemporary: true });
+      throw tries.errorOfDeadline(call.requestId, !this.nodes.hasAnswered);
     }
 
     const toWait = Math.max(0, tries.askedAt + wait - now());

@@ -1,5 +1,6 @@
 // What follows from failed tries of one call: the next try, or the error for the caller.
 import { now } from "../clock.js";
+import { Unavailable } from "../errors.js";
 import type { Fault } from "./fault.js";
 
 /**
@@ -16,6 +17,9 @@ const PAUSE_MAX = 500;
 /** How long a client tries that has never heard a node: its address is probably wrong. */
 const FIRST_CONTACT = 6_000;
 
+const UNSENT =
+  "this request was not sent before its deadline: the program is busy, or too many of its requests wait for a connection, as where HTTP/2 does not reach the nodes";
+
 export class Tries {
   readonly askedAt = now();
   /** Tries that were made. */
@@ -26,6 +30,8 @@ export class Tries {
   #timeout = TRY_TIMEOUT;
   /** What a node said last. It tells more than that another one could not be reached. */
   #spoken: Fault | undefined;
+  #last: Fault | undefined;
+  #isExtended = false;
   readonly #misconfigured = new Set<string>();
 
   constructor(span: number) {
@@ -34,6 +40,14 @@ export class Tries {
 
   get left(): number {
     return this.#endsAt - now();
+  }
+
+  /** Makes time for one more try after the deadline, once. Returns whether it did. */
+  extend(): boolean {
+    if (this.#isExtended) return false;
+    this.#isExtended = true;
+    this.#endsAt = now() + this.#timeout;
+    return true;
   }
 
   /** How long the next try may take, when the node may hold it back for so long. */
@@ -51,12 +65,19 @@ export class Tries {
     if (tookTooLong) this.#timeout = Math.min(this.#timeout * 2, TRY_TIMEOUT_MAX);
     if (fault.verdict === "misconfigured") this.#misconfigured.add(node);
     else this.isCertain &&= fault.verdict === "unsent";
+    this.#last = fault;
     if (fault.reason) this.#spoken = fault;
     if (!cluster.hasAnswered) this.#endsAt = Math.min(this.#endsAt, this.askedAt + FIRST_CONTACT);
     // Twice as long each time, or what the node says, and a random part on top, so that those who failed together do not come back so.
     const told = Math.max(Math.min(PAUSE_MIN * 2 ** (this.count - 1), PAUSE_MAX), fault.retryAfter ?? 0);
     const pause = told * (1 + Math.random() / 2);
     return this.#misconfigured.size >= cluster.size || pause >= this.left ? undefined : pause;
+  }
+
+  /** The error for the caller, when the deadline has passed before the next try. */
+  errorOfDeadline(requestId: string | undefined, isStrange: boolean): Error {
+    if (this.#last) return this.errorOf(this.#last, requestId, isStrange);
+    return new Unavailable("OVERLOADED", UNSENT, { isTemporary: true });
   }
 
   /** The error for the caller, when this was the last failure. */

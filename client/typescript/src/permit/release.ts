@@ -128,6 +128,7 @@ export async function release(
     message: () => message,
     deadline,
     inBackground: true,
+    mustBeSent: true,
   });
   return released.message.understood && toUnderstood(released.message.understood);
 }
