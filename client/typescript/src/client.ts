@@ -69,7 +69,7 @@ export class Client {
     const [holdings, lifetime] = [new Holdings(), new Lifetime()];
     const unheard = new UnheardRequests(caller, holdings);
     const unreportedWork = new UnreportedWork(caller, holdings);
-    this.#context = { caller, deadline, holdings, lifetime, unheard, unreportedWork };
+    this.#context = { admissions: new Map(), caller, deadline, holdings, lifetime, unheard, unreportedWork };
   }
 
   /**

@@ -28,6 +28,8 @@ export class FakeCluster {
   told = new Map();
   /** Faults that are still to come: `{ method, fault }`, where the fault is `lose`, `drop`, a delay, or an error. */
   faults = [];
+  /** Streams that are still to break before they are accepted, as at a node that dies. */
+  streamsToBreak = 0;
   slots = 5;
   /** Whether it knows at once that a caller has gone. */
   noticesHangUps = true;
@@ -116,6 +118,10 @@ export class FakeCluster {
   #stream(stream, headers) {
     stream.on("error", () => {});
     if (this.#takesStreams === "held") return;
+    if (this.streamsToBreak > 0) {
+      this.streamsToBreak--;
+      return stream.session.destroy();
+    }
     stream.respond({ ":status": 200, "content-type": "application/connect+json" });
     const frame = (value, flags = 0) => {
       const json = Buffer.from(JSON.stringify(value));
@@ -218,6 +224,8 @@ export class FakeCluster {
     const { requestId, coalesceKey, maxWait, waitedFor } = message;
     const askedAt = Date.now() - milliseconds(waitedFor);
     const endsAt = askedAt + milliseconds(maxWait);
+    // Those whom a release in the same message has woken go first.
+    await undefined;
     while (true) {
       if (this.#granted.has(requestId)) return { granted: { ...this.#granted.get(requestId), replayed: true } };
       if (this.results.has(coalesceKey)) return { result: { result: this.results.get(coalesceKey), age: "1s" } };

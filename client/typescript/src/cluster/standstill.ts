@@ -1,12 +1,16 @@
 // Requests that are answered while the event loop stands still, by a thread of their own. A program that computes all the time reads its answers
 // between two computations, when the time of a permit in them is over: it would never have one that it can use.
 
+import { now } from "../clock.js";
 import { type Channel, headersOf } from "./exchange.js";
 import type { Nodes } from "./nodes.js";
 import type { Port, Threads } from "./threads.js";
 
 /** How long the event loop may stand still for an answer. The program that needs this blocks it for longer by itself. */
 const STANDSTILL_MAX = 250;
+
+/** The period in which it stands still for about that long in all. Many late permits in a row would stop releases, renewals and calls for seconds. */
+const PERIOD = 1_000;
 
 /** How long a node has for each of the calls. */
 const TIMEOUT = 150;
@@ -42,6 +46,8 @@ export class Standstill {
   /** Takes the answer that was too late to be waited for, which is the next one. */
   #late: ((text: string) => void) | undefined;
 
+  #period = { endsAt: 0, stoodStill: 0 };
+
   constructor(channel: Channel, nodes: Nodes) {
     this.#channel = channel;
     this.#nodes = nodes;
@@ -52,6 +58,8 @@ export class Standstill {
     const { threads } = this.#channel;
     // Without threads, or while one is still at work, programs do without it.
     if (!threads || this.#late) return undefined;
+    if (now() >= this.#period.endsAt) this.#period = { endsAt: now() + PERIOD, stoodStill: 0 };
+    if (this.#period.stoodStill >= STANDSTILL_MAX) return undefined;
     const node = this.#nodes.pick();
     const headers = { ...headersOf(this.#channel, "application/json"), "connect-timeout-ms": String(TIMEOUT) };
     const toRequest = ({ method, message }: { method: string; message: object }) => {
@@ -62,7 +70,9 @@ export class Standstill {
     const { port, flag } = this.#thread;
     Atomics.store(flag, 0, 0);
     port.postMessage(calls.map(toRequest));
+    const began = now();
     Atomics.wait(flag, 0, 0, STANDSTILL_MAX);
+    this.#period.stoodStill += now() - began;
     const answer = threads.receiveMessageOnPort(port);
     if (answer) return answer.message ? (JSON.parse(answer.message) as T) : undefined;
     this.#late = (text) => text && late(JSON.parse(text) as T);

@@ -7,10 +7,11 @@ import { TollgateError } from "../errors.js";
 import { blockedFor, ownTurn } from "../event-loop.js";
 import { warn } from "../log.js";
 import { type AcquireResponse, denied, fromBase64, fromDuration, toDuration } from "../wire.js";
+import { type Admission, admissionOf } from "./admission.js";
 import { toWireOutcome } from "./outcome.js";
 import { Permit } from "./permit.js";
 import { release } from "./release.js";
-import type { AcquireRequest, PermitOptions } from "./request.js";
+import { type AcquireRequest, LEASE_SHORT, type PermitOptions, PRIORITIES } from "./request.js";
 
 /**
  * Permits in a row that are given back because they came too late to be used, as after a failover. While the request may still wait, there are
@@ -21,9 +22,6 @@ const LATE_MIN = 4;
 /** Before the next one, up to so long, and twice as long each time: a slow cluster gets no faster by more requests. */
 const LATE_PAUSE = 50;
 const LATE_PAUSE_MAX = 1_000;
-
-/** A shorter lease was probably meant in seconds, and may be over when its permit arrives. */
-const LEASE_SHORT = 250;
 
 /** The result of another's call. */
 export interface SharedResult {
@@ -63,23 +61,46 @@ export class Asking {
   /** Asks until a permit comes in time to be used. */
   async usable(): Promise<Permit | SharedResult> {
     for (let late = 1; ; late++) {
-      const decision = await this.#decide();
-      if (!(decision instanceof Permit)) return decision;
-      // The caller goes on in this turn of the event loop, so nothing comes between the check and its call.
-      await ownTurn();
-      if (decision.isUsable && !this.#signal?.aborted) return decision;
-      const next = this.#giveBack(decision, late);
-      if (next) return next;
+      const decision = await this.#askInTurn(late);
+      if (decision) return decision;
       const cause = causeOfLate(this.#options.lease);
       if (late >= LATE_MIN && now() >= this.#endsAt) {
         throw new TollgateError("TOO_LATE", `permits come too late to be used: ${cause}`, { isTemporary: true });
       }
       if (this.#wasReplayed) continue;
-      warn("late permit", `a permit of ${decision.resource} came too late to be used, and went back: ${cause}`);
+      warn("late permit", `a permit of ${this.#request.resource} came too late to be used, and went back: ${cause}`);
       // A busy program has to use the time that it has.
       const pause = blockedFor() > 0 ? 0 : Math.min(LATE_PAUSE * 2 ** late, LATE_PAUSE_MAX);
       if (pause > 0) await sleep(Math.random() * pause, this.#signal);
     }
+  }
+
+  /** Asks once, when there is a place for the request. Undefined: the permit came too late, and went back. */
+  async #askInTurn(late: number): Promise<Permit | SharedResult | undefined> {
+    const { operation, consumer, subject, key, priority } = this.#options;
+    const leave = await this.#admission.enter({
+      // A request whose permit came too late keeps its turn.
+      rank: 2 * PRIORITIES.indexOf(priority ?? "medium") + (late > 1 ? 0 : 1),
+      scope: `${operation} ${consumer} ${subject} ${key}`,
+      endsAt: this.#endsAt,
+      signal: this.#signal,
+    });
+    try {
+      const decision = await this.#decide();
+      if (!(decision instanceof Permit)) return decision;
+      // The caller goes on in this turn of the event loop, so nothing comes between the check and its call.
+      await ownTurn();
+      const permit = decision.isUsable && !this.#signal?.aborted ? decision : this.#giveBack(decision, late);
+      if (permit) this.#context.admissions.get(this.#request.resource)?.noteInTime({ byItself: permit === decision });
+      else if (!this.#wasReplayed) this.#admission.noteLate();
+      return permit;
+    } finally {
+      leave();
+    }
+  }
+
+  get #admission(): Admission {
+    return admissionOf(this.#context.admissions, this.#request.resource);
   }
 
   /** Gives a late permit back. In a program that computes all the time, the next one would be late as well, so it is asked for at once. */
@@ -87,7 +108,9 @@ export class Asking {
     // Who named the request may have sent the call before.
     this.#wasReplayed ||= permit.replayed && isGiven(this.#options.requestId);
     const outcome = this.#wasReplayed ? "unknown" : "not-sent";
-    const isPointless = late < 2 || blockedFor() === 0 || this.#wasReplayed || this.#signal?.aborted;
+    // To stand still delays the calls of all other permits, so it is the last resort.
+    const mayCatchUp = late < 2 || blockedFor() === 0 || this.#admission.isCatchingUp;
+    const isPointless = mayCatchUp || this.#wasReplayed || this.#signal?.aborted;
     this.#request.requestId = crypto.randomUUID();
     const next = isPointless ? undefined : this.#askAtOnce(permit.id);
     void permit.end({ outcome });

@@ -1,6 +1,7 @@
 // What a permit can be asked for with.
 import { checkCost, checkOptions, checkSignal, checkText, checkTime, isGiven, shown } from "../check.js";
 import { invalid } from "../errors.js";
+import { warn } from "../log.js";
 import { toDuration } from "../wire.js";
 
 /** How urgent a call is, compared with others that wait. */
@@ -63,7 +64,11 @@ export interface AcquireRequest {
   [field: string]: unknown;
 }
 
-const PRIORITIES = ["high", "medium", "low"];
+/** A shorter lease was probably meant in seconds, and may be over when its permit arrives. */
+export const LEASE_SHORT = 250;
+
+/** The most urgent first. */
+export const PRIORITIES = ["high", "medium", "low"];
 
 /** Refuses what the cluster would refuse: an option of a wrong type could not even be sent among others. */
 export function toAcquireRequest(resource: string, options: PermitOptions, coalesceKey?: string): AcquireRequest {
@@ -96,7 +101,7 @@ export function toAcquireRequest(resource: string, options: PermitOptions, coale
   }
   if (isGiven(maxWait)) checkTime("maxWait", maxWait, { endless: true });
   if (isGiven(deadline)) checkTime("deadline", deadline, { endless: true });
-  if (isGiven(lease)) checkTime("lease", lease);
+  if (isGiven(lease)) checkLease(lease);
   checkCosts(options);
   return {
     resource,
@@ -112,6 +117,13 @@ export function toAcquireRequest(resource: string, options: PermitOptions, coale
     alternatives: alternatives?.map((other, index) => toAlternative(other, `alternatives[${index}]`)),
     coalesceKey,
   };
+}
+
+function checkLease(lease: number): void {
+  checkTime("lease", lease);
+  if (lease === 0 || lease >= LEASE_SHORT) return;
+  const cure = `times are in milliseconds, so write ${lease * 1_000} for ${lease} s`;
+  warn("short lease", `lease: ${lease} is ${lease} ms, and may end before it is renewed: ${cure}`);
 }
 
 function checkCosts({ cost, amounts }: Pick<Alternative, "cost" | "amounts">, within = ""): void {

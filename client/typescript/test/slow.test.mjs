@@ -1,0 +1,102 @@
+// Programs that are slow, and nodes that seem to be.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Client } from "tollgate-client";
+import { Pulse } from "../dist/esm/cluster/pulse.js";
+import { Standstill } from "../dist/esm/cluster/standstill.js";
+import { FakeCluster, until } from "./fake.mjs";
+
+async function start(t, options) {
+  const cluster = await FakeCluster.start(1, options);
+  const client = new Client({ nodes: cluster.nodes });
+  t.after(() => client.close().then(() => cluster.stop()));
+  t.mock.method(console, "warn", () => undefined);
+  const usesStream = async () => {
+    await (await client.permit("a")).release();
+    return cluster.messages.length > 0;
+  };
+  return { cluster, client, usesStream };
+}
+
+/** Lets the client's clock jump, as it does for a program that was stopped. */
+function clockOf(t) {
+  const real = performance.now.bind(performance);
+  let skipped = 0;
+  t.mock.method(performance, "now", () => real() + skipped);
+  return (milliseconds) => {
+    skipped += milliseconds;
+  };
+}
+
+test("a slow program asks for few permits that it cannot use", async (t) => {
+  const { cluster, client, usesStream } = await start(t);
+  await until(usesStream);
+  const skip = clockOf(t);
+  Object.assign(cluster, { slots: 1_000, useWithin: 2_000, lease: 3_600_000, calls: [] });
+  // It can begin 20 calls in the time of a permit.
+  const options = { maxWait: 3_000_000, timeout: 3_000_000, deadline: 600_000 };
+  await Promise.all(Array.from({ length: 600 }, () => client.call("a", options, () => skip(100))));
+  const asked = cluster.count("AcquirePermit");
+  assert(asked < 2 * 600, `${asked} requests`);
+});
+
+test("a crowd of one paused user holds up no other user of a slow program", async (t) => {
+  const { cluster, client, usesStream } = await start(t);
+  await until(usesStream);
+  cluster.useWithin = 0;
+  await assert.rejects(client.permit("a"), { reason: "TOO_LATE" });
+  cluster.slots = 0;
+  const ask = (subject) => client.permit("a", { subject, maxWait: 60_000 }).catch(() => undefined);
+  for (let number = 0; number < 150; number++) void ask("ann");
+  void ask("bob");
+  const placeOfBob = () =>
+    cluster.calls.filter(({ message }) => message.subject).findIndex(({ message }) => message.subject === "bob");
+  await until(() => placeOfBob() >= 0);
+  assert(placeOfBob() < 50, `${placeOfBob()} went first`);
+});
+
+test("many late permits do not stop the event loop one after the other", (t) => {
+  const skip = clockOf(t);
+  const wait = t.mock.method(Atomics, "wait", () => skip(150));
+  const port = { on() {}, unref() {}, postMessage() {} };
+  const threads = {
+    MessageChannel: class {
+      port1 = port;
+    },
+    Worker: class {
+      on() {}
+      unref() {}
+    },
+    receiveMessageOnPort: () => ({ message: "" }),
+  };
+  const standstill = new Standstill({ threads, token: () => "" }, { pick: () => "" });
+  for (let late = 0; late < 100; late++) standstill.call([], () => {});
+  assert(wait.mock.callCount() < 10, `${wait.mock.callCount()} times`);
+});
+
+test("one connection that accepts no stream does not end the use of streams", async (t) => {
+  const { cluster, usesStream } = await start(t);
+  cluster.streamsToBreak = 1;
+  await until(usesStream, "calls go over a stream");
+  assert.equal(cluster.streamsToBreak, 0);
+});
+
+test("a node that answers calls is alive, also while its ping is not answered", (t) => {
+  const skip = clockOf(t);
+  const pulse = new Pulse({ ping: () => true });
+  skip(6_000);
+  assert(pulse.check());
+  skip(6_000);
+  pulse.heard();
+  assert(pulse.check());
+});
+
+test("a release is sent although its deadline has passed in the program", async (t) => {
+  const { cluster, client } = await start(t, { streams: false });
+  const permit = await client.permit("a");
+  const skip = clockOf(t);
+  const released = permit.release();
+  skip(120_000);
+  await released;
+  await until(() => cluster.held.size === 0, "the slot is free");
+});
