@@ -77,7 +77,11 @@ func (c *Client) ask(ctx context.Context, call *call, answer any) error {
 			return spoken.last(call)
 		}
 		if failed.isSilence() {
-			c.silence.goOn(failed.err.Message, time.Until(ends))
+			left := time.Until(ends)
+			if !c.silence.hasAnswered.Load() {
+				left = min(left, max(firstAnswerWithin-time.Since(call.began), 0))
+			}
+			c.silence.goOn(failed.err.Message, left)
 		}
 		if err := sleep(ctx, pause); err != nil {
 			return err

@@ -153,11 +153,17 @@ func TestThatNoNodeAnswersIsLoggedOnce(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), warnAfter+3*time.Second)
 	defer cancel()
-	if _, err := client.Acquire(ctx, Request{Resource: "hubspot/acme"}); err == nil {
+	if _, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Hour}); err == nil {
 		t.Fatal("there is no node")
 	}
-	if text := logged.String(); strings.Count(text, "http://127.0.0.1:9:") != 1 {
+	text := logged.String()
+	if strings.Count(text, "http://127.0.0.1:9:") != 1 {
 		t.Fatal(text)
+	}
+	_, after, _ := strings.Cut(text, " for=")
+	said, _, _ := strings.Cut(after, " ")
+	if left, err := time.ParseDuration(said); err != nil || left > firstAnswerWithin {
+		t.Fatal("it promises to try for longer than it does:", text)
 	}
 }
 
