@@ -15,6 +15,7 @@ from tollgate_client import acquire
 from tollgate_client.engine import acquire as engine_acquire
 from tollgate_client.engine import grant, silence
 from tollgate_client.engine import single_requests as engine
+from tollgate_client.engine.fault import Fault
 from tollgate_client.engine.nodes import Nodes, parse
 
 
@@ -65,6 +66,15 @@ def test_a_denial_says_what_to_do():
         error = caught.value
         assert (error.reason, error.limit, error.retry_after) == ("LIMIT_EXHAUSTED", "burst", 3)
         assert str(error) == "no permit for 'a': limit 'burst' has no room; ask again in 3 s, or give a max_wait"
+
+
+def test_a_long_wait_is_written_in_full():
+    assert "ask again in 1631 s" in str(tollgate.Denied.of({"reason": "DENIAL_REASON_PAUSED", "retryAfter": "1630.4s"}))
+
+
+def test_a_field_that_a_node_refuses_on_a_stream_is_named_once():
+    fault = Fault.of_one_among_many({"code": 3, "field": "subject", "message": "subject: is required"})
+    assert fault.violations == (("subject", "is required"),)
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -171,5 +172,6 @@ def _remedy(denied: Denied) -> str:
     if denied.retry_after is not None:
         has_waited = clock.from_wire(denied.details.get("waited"))
         wait = "wait for longer: max_wait=math.inf has no end" if has_waited else "give a max_wait"
-        return f"ask again in {denied.retry_after:.3g} s, or {wait}"
+        seconds = math.ceil(denied.retry_after) if denied.retry_after >= 100 else f"{denied.retry_after:.3g}"
+        return f"ask again in {seconds} s, or {wait}"
     return "ask again later" if denied.reason == "OTHERS_WAIT" else "it is for an operator to change that"

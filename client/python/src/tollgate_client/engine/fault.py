@@ -94,7 +94,7 @@ class Fault:
         """What was said of one request in a batch (`CallError`)."""
         message = error.get("message", "")
         field = error.get("field", "")
-        violations = (Violation(field, message),) if field else ()
+        violations = (Violation(field, message.removeprefix(f"{field}: ")),) if field else ()
         code = _CODES.get(error.get("code", 2), "unknown")
         return cls(message, code, error.get("reason", ""), violations, clock.from_wire(error.get("retryAfter")))
 
