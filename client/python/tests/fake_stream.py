@@ -28,6 +28,7 @@ class StreamServer:
         self._lock = threading.Lock()
         self._read = b""
         self._headers = {}
+        self._answering = []
 
     def serve(self):
         self._http.initiate_connection()
@@ -55,7 +56,14 @@ class StreamServer:
                 message, self._read = json.loads(self._read[5:end]), self._read[end:]
                 self._fake.messages.append(message)
                 for call in message["calls"]:
-                    threading.Thread(target=self._answer, args=(event.stream_id, call), daemon=True).start()
+                    self._answering.append(threading.Thread(target=self._answer, args=(event.stream_id, call), daemon=True))
+                    self._answering[-1].start()
+        elif isinstance(event, h2.events.StreamEnded):
+            for thread in self._answering:
+                thread.join()
+            with self._lock:
+                self._http.send_data(event.stream_id, b"\x02\0\0\0\x02{}", end_stream=True)
+                self._flush()
 
     def _answer(self, stream, call):
         kind = next(kind for kind in CALLS if kind in call)

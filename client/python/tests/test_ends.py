@@ -135,3 +135,24 @@ def test_what_a_busy_event_loop_takes_too_late_goes_back(caplog, monkeypatch):
         assert float(other["waitedFor"].rstrip("s")) > 0.4, "it keeps its turn"
         assert node.released[0] == {"permitId": late["requestId"], "outcome": "OUTCOME_NOT_SENT"}
     assert "event loop was busy" in caplog.text
+
+
+def test_close_does_not_ask_again_about_requests_that_it_cancelled_on_a_stream():
+    async def run(node):
+        client = tollgate.AsyncClient(node.address)
+        while not node.messages:
+            await (await client.permit("warm-up")).release()
+        waiting = [asyncio.ensure_future(client.permit("a", max_wait=60)) for _ in range(50)]
+        while len(asked(node)) < 50:
+            await asyncio.sleep(0.01)
+        await client.close()
+        await asyncio.gather(*waiting, return_exceptions=True)
+        # This one waits for what the first has left to the background.
+        await client.close()
+
+    def asked(node):
+        return [message for _, message in node.calls if message.get("resource") == "a"]
+
+    with Fake(lambda _, message: Fake.HANG if "maxWait" in message else None) as node:
+        asyncio.run(run(node))
+        assert len(asked(node)) == 50

@@ -194,7 +194,11 @@ class Cluster:
     async def close(self) -> None:
         """Closes the connections when nothing is under way any more. The next call makes new ones. What the cluster does not take
         back in time goes on, and keeps them."""
+        ends_at = clock.now() + self.config.deadline
         await self.background.idle(self.config.deadline)
+        if not self.background.is_busy():
+            self.background.spawn(self._streams.finish())
+            await self.background.idle(ends_at - clock.now())
         if not self.background.is_busy():
             self._streams.close()
             await self._requests.close()

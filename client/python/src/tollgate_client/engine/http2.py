@@ -61,7 +61,7 @@ class DuplexRequest(asyncio.Protocol):
         self._http = H2Connection(H2Configuration())
         self._transport: asyncio.Transport | None = None
         self._unsent = bytearray()
-        self._is_paused = False
+        self._is_paused = self._is_end_due = False
 
     @classmethod
     async def open(
@@ -83,6 +83,11 @@ class DuplexRequest(asyncio.Protocol):
     def send(self, data: bytes) -> None:
         """Sends a part of the body."""
         self._unsent += data
+        self._write()
+
+    def end(self) -> None:
+        """Ends the body, after all that is to be sent. The answer goes on."""
+        self._is_end_due = True
         self._write()
 
     def ping(self) -> None:
@@ -158,6 +163,9 @@ class DuplexRequest(asyncio.Protocol):
                 break
             self._http.send_data(_STREAM, bytes(self._unsent[:room]))
             del self._unsent[:room]
+        if self._is_end_due and not self._unsent:
+            self._is_end_due = False
+            self._http.end_stream(_STREAM)
         self._flush()
 
     def _flush(self) -> None:

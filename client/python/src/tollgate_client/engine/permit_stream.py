@@ -42,6 +42,9 @@ PING_TIMEOUT = 3.0
 # How long an answer may still come to a call that was given up. A stream that is dead is noticed earlier.
 CROSSES_FOR = 10.0
 
+# How long a node has to answer what it has read, when the stream is closed.
+FINISHES_WITHIN = 3.0
+
 # Connect's flags of a message.
 _COMPRESSED, _LAST = 1, 2
 
@@ -88,7 +91,8 @@ class PermitStream:
         self._is_flush_due = False
         self._pinged_at: float | None = None
         self._read = bytearray()
-        self._is_misread = self._has_ended = False
+        self._is_misread = self._has_ended = self._is_body_over = False
+        self._finished: asyncio.Future[None] | None = None
 
     async def open(self, token: str | None, tls: ssl.SSLContext | None) -> None:
         """Connects. Raises what an event loop raises when that fails."""
@@ -105,8 +109,13 @@ class PermitStream:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no call is open."""
-        return not self._open
+        """Whether no call is open, and nobody waits for the node to end the stream."""
+        return not self._open and self._finished is None
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether answers may still come to calls that were given up."""
+        return bool(self._given_up)
 
     async def call(
         self,
@@ -163,6 +172,16 @@ class PermitStream:
             self._pinged_at = now
             request.ping()
 
+    def finish(self) -> asyncio.Future[None]:
+        """Has the node answer what it has read, and end the stream. Calls that were given up and have no answer by then were not
+        granted. After a plain `close` nobody would know, and each would have to be asked about."""
+        loop = asyncio.get_running_loop()
+        self._finished = loop.create_future()
+        timer = loop.call_later(FINISHES_WITHIN, self.close)
+        self._finished.add_done_callback(lambda _: timer.cancel())
+        self._flush()
+        return self._finished
+
     def close(self, why: str = "closed") -> None:
         """Ends it. Calls that are open fail."""
         if self._request is not None:
@@ -188,6 +207,9 @@ class PermitStream:
             if calls or cancelled:
                 data = f'{{"calls":[{",".join(calls)}],"cancelled":{cancelled}}}'.encode()
                 request.send(bytes([0]) + len(data).to_bytes(4, "big") + data)
+        if request is not None and self._finished is not None and not self._cancelled and not self._is_body_over:
+            self._is_body_over = True
+            request.end()
 
     def opened(self, status: int) -> None:
         if status == 200:
@@ -212,6 +234,8 @@ class PermitStream:
             elif flags & _LAST:
                 error = json.loads(message).get("error") or {}
                 self._is_misread = error.get("code") == "invalid_argument"
+                if self._is_body_over and not error:
+                    self._given_up.clear()
                 self.close(str(error.get("message", "the node ended the stream")))
             else:
                 self._take(json.loads(message))
@@ -244,6 +268,8 @@ class PermitStream:
         for _, call in given_up.values():
             if call.unheard is not None:
                 call.unheard(None)
+        if self._finished is not None and not self._finished.done():
+            self._finished.set_result(None)
         self._ended(self)
 
 

@@ -67,6 +67,13 @@ class Streams:
         if stream.is_idle:
             stream.close()
 
+    async def finish(self) -> None:
+        """Ends the streams on which only answers to cancelled calls may still come, and waits for those."""
+        finished = {stream: stream.finish() for stream in self._all if stream.is_idle and stream.has_given_up}
+        for stream in finished:
+            self._retire(stream)
+        await asyncio.gather(*finished.values())
+
     def close(self) -> None:
         """Closes all. The next call makes a new one."""
         if self._opening is not None:
