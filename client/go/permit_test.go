@@ -160,8 +160,9 @@ func TestThatNoNodeAnswersIsLoggedOnce(t *testing.T) {
 	if strings.Count(text, "http://127.0.0.1:9:") != 1 {
 		t.Fatal(text)
 	}
-	_, after, _ := strings.Cut(text, " for=")
-	said, _, _ := strings.Cut(after, " ")
+	// Clients of other tests log, too.
+	line, _, _ := strings.Cut(text, ` error="http://127.0.0.1:9:`)
+	said := line[strings.LastIndex(line, "=")+1:]
 	if left, err := time.ParseDuration(said); err != nil || left > firstAnswerWithin {
 		t.Fatal("it promises to try for longer than it does:", text)
 	}
