@@ -143,8 +143,7 @@ def test_close_does_not_ask_again_about_requests_that_it_cancelled_on_a_stream()
         while not node.messages:
             await (await client.permit("warm-up")).release()
         waiting = [asyncio.ensure_future(client.permit("a", max_wait=60)) for _ in range(50)]
-        while len(asked(node)) < 50:
-            await asyncio.sleep(0.01)
+        await asyncio.to_thread(node.wait_for, lambda: len(asked(node)) >= 50, 60)
         await client.close()
         await asyncio.gather(*waiting, return_exceptions=True)
         # This one waits for what the first has left to the background.
