@@ -32,6 +32,17 @@ def test_turns_go_by_urgency_and_order_and_none_is_lost():
     asyncio.run(run())
 
 
+def test_a_crowd_of_one_paused_user_holds_up_no_other_user():
+    async def run():
+        starts = Starts()
+        crowd = [asyncio.create_task(starts.turn((1, 0), 60, ("ann",))) for _ in range(5 * int(FIRST))]
+        await asyncio.sleep(0)
+        await starts.turn((1, 1), 60, ("bob",))
+        assert not crowd[-1].done()
+
+    asyncio.run(run())
+
+
 def test_callers_that_have_gone_keep_no_turn():
     async def run():
         starts = Starts()

@@ -11,6 +11,7 @@ import asyncio
 import heapq
 import itertools
 from collections.abc import Callable
+from functools import partial
 
 from tollgate_client import clock
 from tollgate_client.engine.admission import Order
@@ -35,25 +36,29 @@ ANSWERED_WITHIN = 1.0
 PATIENCE_MIN = 2 * ANSWERED_WITHIN
 
 
+Scope = tuple[str, ...]
+"""Requests of one scope wait for the same limits."""
+
+
 class Starts:
     """Those of one resource. For the engine's loop only."""
 
     def __init__(self) -> None:
         self._most = FIRST
         self._open = 0
-        self._line: list[tuple[Order, int, asyncio.Future[bool]]] = []
+        self._line: list[tuple[Order, int, asyncio.Future[bool], Scope]] = []
         self._numbers = itertools.count()
         self._cut_at = clock.now()
 
-    async def turn(self, order: Order, patience: float) -> Start | None:
+    async def turn(self, order: Order, patience: float, scope: Scope = ()) -> Start | None:
         """Waits until another permit may be asked for: the most urgent first, then the oldest. None: the patience is over."""
         loop = asyncio.get_running_loop()
         turn: asyncio.Future[bool] = loop.create_future()
-        heapq.heappush(self._line, (order, next(self._numbers), turn))
+        heapq.heappush(self._line, (order, next(self._numbers), turn, scope))
         self._let_in()
         timer = loop.call_later(max(patience, PATIENCE_MIN), lambda: None if turn.done() else turn.set_result(False))
         try:
-            return Start(self._leave, self._learn) if await turn else None
+            return Start(self._leave, self._learn, partial(self._pass_over, scope)) if await turn else None
         except asyncio.CancelledError:
             if not turn.cancelled() and turn.result():
                 self._leave()
@@ -72,6 +77,12 @@ class Starts:
         self._open -= 1
         self._let_in()
 
+    def _pass_over(self, held: Scope) -> None:
+        """The cluster holds a scope back, such as a paused user. The first request of another scope takes the place."""
+        if first := min((entry for entry in self._line if entry[3] != held and not entry[2].done()), default=None):
+            self._open += 1
+            first[2].set_result(True)
+
     def _let_in(self) -> None:
         while self._line and self._open < self._most:
             turn = heapq.heappop(self._line)[2]
@@ -83,10 +94,14 @@ class Starts:
 class Start:
     """One permit on its way to its caller."""
 
-    def __init__(self, leave: Callable[[], None], learn: Callable[[bool], None]) -> None:
+    def __init__(self, leave: Callable[[], None], learn: Callable[[bool], None], pass_over: Callable[[], None]) -> None:
         self._leave: Callable[[], None] | None = leave
         self._learn = learn
-        self._timer = asyncio.get_running_loop().call_later(ANSWERED_WITHIN, self.end)
+        self._timer = asyncio.get_running_loop().call_later(ANSWERED_WITHIN, self._unanswered, pass_over)
+
+    def _unanswered(self, pass_over: Callable[[], None]) -> None:
+        pass_over()
+        self.end()
 
     def granted(self) -> None:
         """Its caller is told, and says whether it came in time."""
