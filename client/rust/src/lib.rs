@@ -52,6 +52,7 @@ mod duration;
 mod environment;
 mod error;
 mod feedback;
+mod keyed_semaphore;
 #[cfg(feature = "tower")]
 mod layer;
 #[cfg(feature = "reqwest")]

@@ -4,7 +4,7 @@ pub(crate) mod abandoned;
 pub(crate) mod background;
 pub(crate) mod builder;
 mod late_permits;
-mod lines;
+pub(crate) mod lines;
 mod unreported_work;
 
 use std::{env, pin::Pin, sync::Arc, time::Duration};
