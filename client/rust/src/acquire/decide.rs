@@ -12,7 +12,10 @@ use crate::{
     duration::{from_wire, to_wire},
     error::Error,
     permit::{Permit, lease},
-    transport::attempt::{self, Answered, Terms},
+    transport::{
+        attempt::{self, Answered, Terms},
+        http1::seats::Waiter,
+    },
 };
 
 /// A way to put a request to the cluster. It is gone through on the client's thread.
@@ -26,23 +29,33 @@ pub(crate) struct ByCall;
 
 impl Decide for ByCall {
     async fn decide(&self, acquire: &Acquire) -> Result<Coalesced, Error> {
-        let Acquire { client, request, deadline, tries_before, waits_since, .. } = acquire;
-        let terms = Terms::acquiring(acquire.wait_left(), *deadline);
-        let mut in_flight = InFlight::of(std::slice::from_ref(acquire));
-        let mut waited_for = Duration::ZERO;
-        let answered = attempt::call(client.nodes(), terms, |attempt| {
-            let number = tries_before.saturating_add(attempt.number);
-            in_flight.sent(number);
-            let since = waits_since.or((attempt.number > 1).then_some(attempt.asked_at));
-            waited_for = since.map(Moment::elapsed).unwrap_or_default();
-            let request = attempt.request(numbered(request.clone(), number, waited_for));
-            async move { PermitServiceClient::new(attempt.channel).acquire_permit(request).await }
-        });
-        let answered = answered.await.map_err(|failed| failed.error.with_request_id(&request.request_id));
-        // With the id in an error its caller can learn what became of the request.
-        in_flight.settled();
-        let Answered { message, asked_at, .. } = answered?;
-        received(acquire, message, waits_since.unwrap_or(asked_at), waited_for)
+        let Acquire { client, request, deadline, .. } = acquire;
+        let (mut tries, mut waits_since, mut wait) =
+            (acquire.tries_before, acquire.waits_since, acquire.wait_left());
+        let mut waiter = Waiter::new(request);
+        loop {
+            let terms = Terms::acquiring(wait, *deadline);
+            let mut in_flight = InFlight::of(std::slice::from_ref(acquire));
+            let mut waited_for = Duration::ZERO;
+            let answered = attempt::call_as(Some(&mut waiter), client.nodes(), terms, |attempt| {
+                tries = tries.saturating_add(1);
+                in_flight.sent(tries);
+                let since = waits_since.or(attempt.is_delayed.then_some(attempt.asked_at));
+                waited_for = since.map(Moment::elapsed).unwrap_or_default();
+                let request = attempt.request(numbered(request.clone(), tries, waited_for));
+                async move { PermitServiceClient::new(attempt.channel).acquire_permit(request).await }
+            });
+            let answered = answered.await.map_err(|failed| failed.error.with_request_id(&request.request_id));
+            // With the id in an error its caller can learn what became of the request.
+            in_flight.settled();
+            let Answered { message, asked_at, .. } = answered?;
+            let since = *waits_since.get_or_insert(asked_at);
+            wait = wait.saturating_sub(asked_at.elapsed());
+            let is_denied = matches!(message.decision, Some(Decision::Denied(_)));
+            if !(is_denied && waiter.is_poll_over()) || wait.is_zero() {
+                return received(acquire, message, since, waited_for);
+            }
+        }
     }
 }
 

@@ -62,7 +62,7 @@ async fn ask(client: Client, asked: Vec<Acquire>) -> Result<Vec<Result<Permit, E
     let (mut in_flight, mut waited_for) = (InFlight::of(&asked), Duration::ZERO);
     let answered = attempt::call(client.nodes(), Terms::acquiring(wait, client.deadline()), |attempt| {
         in_flight.sent(attempt.number);
-        if attempt.number > 1 {
+        if attempt.is_delayed {
             waited_for = attempt.asked_at.elapsed();
         }
         let requests = asked.iter().map(|acquire| acquire.request.clone());

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use tokio::time::{self, Instant, sleep};
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 use crate::{
     clock::Moment,
@@ -13,6 +13,8 @@ use crate::{
     transport::{
         connections::{Purpose, SIGN_OF_LIFE},
         fault::{Fault, Verdict},
+        http1::seats::{POLL, Waiter},
+        link::Link,
         nodes::{Node, Nodes},
     },
 };
@@ -106,11 +108,13 @@ impl Terms {
 /// One try.
 pub(crate) struct Try {
     /// To whom.
-    pub(crate) channel: Channel,
+    pub(crate) channel: Link,
     /// 1, 2, 3…
     pub(crate) number: u32,
     /// When the first one was made.
     pub(crate) asked_at: Moment,
+    /// It does not leave at `asked_at`: it follows another one, or had to wait for a connection.
+    pub(crate) is_delayed: bool,
     timeout: Duration,
     node: Node,
 }
@@ -149,6 +153,16 @@ impl Failed {
         let (reason, message) = (String::new(), "the runtime of the connection has ended".to_owned());
         Failed { error: Error::Unavailable { reason, message }, repeated: true }
     }
+
+    /// All connections were in use until the deadline.
+    fn without_connection(repeated: bool) -> Failed {
+        let message = "all connections over HTTP/1.1 were in use until the deadline".to_owned();
+        let error = match repeated {
+            true => Error::OutcomeUnknown { request_id: None, message },
+            false => Error::Unavailable { reason: String::new(), message },
+        };
+        Failed { error, repeated }
+    }
 }
 
 impl From<Failed> for Error {
@@ -158,8 +172,21 @@ impl From<Failed> for Error {
 }
 
 /// Makes a call. What `ask` does with its [`Try`] must be the same each time, but for the number.
-pub(crate) async fn call<T, F>(
+pub(crate) fn call<T, F>(
     nodes: &Arc<Nodes>,
+    terms: Terms,
+    ask: impl FnMut(Try) -> F,
+) -> impl Future<Output = Result<Answered<T>, Failed>>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    call_as(None, nodes, terms, ask)
+}
+
+/// The same for a `waiter` that asks again when its poll is over.
+pub(crate) async fn call_as<'a, T, F>(
+    mut waiter: Option<&mut Waiter<'a>>,
+    nodes: &'a Arc<Nodes>,
     terms: Terms,
     mut ask: impl FnMut(Try) -> F,
 ) -> Result<Answered<T>, Failed>
@@ -174,16 +201,35 @@ where
     // What a node said last. At the end it tells more than that another one could not be reached.
     let mut spoken = None;
     for number in 1.. {
-        let node = nodes.pick();
+        let mut node = nodes.pick();
+        let (mut channel, mut seat) = (node.channel(purpose), None);
+        if channel.is_http1() {
+            let taking = nodes.network.seats.take(purpose, waiter.as_deref_mut(), may_wait_until);
+            // Boxed, so that calls over HTTP/2 do not carry its size.
+            let taken = Box::pin(time::timeout_at(ends_at, taking)).await;
+            seat =
+                Some(taken.map_err(|_| Failed::without_connection(repeated && repeat != Repeat::Reading))?);
+            // The leader may have changed meanwhile.
+            node = nodes.pick();
+            channel = node.channel(purpose);
+        }
         if purpose == Purpose::Wait {
             nodes.greet();
         }
         let left = ends_at.saturating_duration_since(Instant::now());
         let held = may_wait_until.saturating_duration_since(Instant::now());
+        let is_poll = channel.is_http1() && waiter.is_some() && held > POLL;
+        let held = if is_poll { POLL } else { held };
         let timeout = if repeat == Repeat::OnlyUnsent { left } else { left.min(TRY_TIMEOUT + held) };
-        let attempt = Try { channel: node.channel(purpose), number, asked_at, timeout, node: node.clone() };
+        let (stated, is_delayed) = (if is_poll { POLL } else { timeout }, number > 1 || seat.is_some());
+        let attempt = Try { channel, number, asked_at, is_delayed, timeout: stated, node: node.clone() };
         let began = Instant::now();
-        let status = match time::timeout(timeout, ask(attempt)).await {
+        if let Some(waiter) = &mut waiter {
+            waiter.polled_at = is_poll.then_some(began);
+        }
+        let answer = time::timeout(timeout, ask(attempt)).await;
+        drop(seat);
+        let status = match answer {
             Ok(Ok(response)) => {
                 nodes.answered(&node, response.metadata());
                 return Ok(Answered { message: response.into_inner(), asked_at, repeated });

@@ -1,15 +1,19 @@
 //! The connections to one node.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use http::uri::Scheme;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::{error::Error, runtimes::Runtimes, transport::security::Security};
+use crate::{
+    error::Error,
+    runtimes::Runtimes,
+    transport::{link::Link, network::Network, route::Route},
+};
 
 /// How long a connection may take to be made.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a connection is probed, and how long the answer may take: a machine that vanished, or a firewall that has forgotten the
 /// connection while it was idle, is noticed within their sum.
@@ -43,11 +47,13 @@ pub(crate) struct Connections {
     waiting: Channel,
     asking: Channel,
     returning: Channel,
+    /// None for a channel that somebody else has made.
+    route: Option<Arc<Route>>,
 }
 
 impl Connections {
     /// Over TLS if the address begins with `https`.
-    pub(crate) fn to(uri: Uri, security: &Security, runtimes: &Runtimes) -> Result<Connections, Error> {
+    pub(crate) fn to(uri: Uri, network: &Arc<Network>) -> Result<Connections, Error> {
         let (every, patience) = KEEP_ALIVE;
         let is_encrypted = uri.scheme() == Some(&Scheme::HTTPS);
         let endpoint = Endpoint::from(uri)
@@ -61,26 +67,36 @@ impl Connections {
             .http2_keep_alive_interval(every)
             .keep_alive_timeout(patience)
             .keep_alive_while_idle(true);
-        let endpoint = if is_encrypted { security.encrypt(endpoint)? } else { endpoint };
+        let endpoint = if is_encrypted { network.security.encrypt(endpoint)? } else { endpoint };
         // A connection lives in the runtime in which it is made.
         let connect = |runtime: &Handle| {
             let _in_runtime = runtime.enter();
             endpoint.connect_lazy()
         };
-        let Runtimes { asking, returning } = runtimes;
-        Ok(Connections { waiting: connect(asking), asking: connect(asking), returning: connect(returning) })
+        let Runtimes { asking, returning } = &network.runtimes;
+        let (waiting, asking, returning) = (connect(asking), connect(asking), connect(returning));
+        Ok(Connections {
+            waiting,
+            asking,
+            returning,
+            route: Some(Arc::new(Route::new(endpoint, network.clone()))),
+        })
     }
 
     /// A single one, which somebody else has made.
     pub(crate) fn given(channel: Channel) -> Connections {
-        Connections { waiting: channel.clone(), asking: channel.clone(), returning: channel }
+        Connections { waiting: channel.clone(), asking: channel.clone(), returning: channel, route: None }
     }
 
-    pub(crate) fn channel(&self, purpose: Purpose) -> Channel {
-        match purpose {
-            Purpose::Wait => self.waiting.clone(),
-            Purpose::Ask => self.asking.clone(),
-            Purpose::Return => self.returning.clone(),
+    pub(crate) fn channel(&self, purpose: Purpose) -> Link {
+        let channel = match purpose {
+            Purpose::Wait => &self.waiting,
+            Purpose::Ask => &self.asking,
+            Purpose::Return => &self.returning,
+        };
+        match &self.route {
+            Some(route) => route.link(channel, purpose),
+            None => Link::Http2(channel.clone()),
         }
     }
 }

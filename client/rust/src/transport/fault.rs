@@ -57,7 +57,7 @@ impl Fault {
         };
         let reason = details.error_info().map(|info| info.reason.clone()).unwrap_or_default();
         let mistake = if reason.is_empty() { mistake(&status) } else { None };
-        let foreign = || mistake.map(|_| "it does not answer as a node does".to_owned());
+        let foreign = || mistake.map(|_| NOT_A_NODE.to_owned());
         let connect_error = connect_error(&status).or_else(foreign);
         Fault {
             is_unconnected: connect_error.is_some(),
@@ -206,7 +206,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn error::Error + 'static)
 }
 
 /// What the errors of TLS and HTTP/2 say when a program is configured wrongly. Their texts are all that there is of them.
-const MISTAKES: [(&str, Mistake); 6] = [
+const MISTAKES: [(&str, Mistake); 9] = [
     ("INADEQUATE_SECURITY", at(NODES_VARIABLE, "the node speaks TLS: let its address begin with https://")),
     (
         "InvalidContentType",
@@ -219,7 +219,21 @@ const MISTAKES: [(&str, Mistake); 6] = [
     ),
     ("frame with invalid size", NO_NODE),
     ("invalid compression flag", NO_NODE),
+    (
+        "as a node does (407",
+        at("HTTP_PROXY", "give the proxy's name and password, as in http://name:password@host:port"),
+    ),
+    (NOT_A_NODE, NO_NODE),
+    (
+        STREAM_NEEDS_HTTP2,
+        at(NODES_VARIABLE, "give addresses that HTTP/2 reaches, or await the requests without a stream"),
+    ),
 ];
+
+/// A proxy or another service has refused a call.
+pub(super) const NOT_A_NODE: &str = "it does not answer as a node does";
+
+pub(super) const STREAM_NEEDS_HTTP2: &str = "a stream needs HTTP/2, and only HTTP/1.1 reaches this node";
 
 const NO_NODE: Mistake = at(NODES_VARIABLE, "give the nodes' ports for clients, 7600 by default");
 

@@ -3,6 +3,11 @@
 pub(crate) mod attempt;
 pub(crate) mod connections;
 pub(crate) mod fault;
+pub(crate) mod http1;
+mod link;
+mod network;
 pub(crate) mod nodes;
+mod probe;
+mod route;
 pub(crate) mod security;
 mod silence;

@@ -17,6 +17,8 @@ use crate::{
     transport::{
         connections::{Connections, Purpose},
         fault::Fault,
+        link::Link,
+        network::Network,
         security::Security,
         silence::{GREET_AFTER, Silence},
     },
@@ -45,8 +47,7 @@ pub(crate) struct Nodes {
     given: Vec<Node>,
     /// What stands before the addresses of nodes that others name.
     scheme: &'static str,
-    security: Arc<Security>,
-    runtimes: Runtimes,
+    pub(crate) network: Arc<Network>,
     /// Addresses in answers are believed.
     follows: bool,
     aim: Mutex<Aim>,
@@ -81,8 +82,8 @@ impl Nodes {
         let is_encrypted = |address: &str| address.starts_with(HTTPS);
         let is_any_encrypted = addresses.iter().any(|address| is_encrypted(address.as_ref()));
         let scheme = if is_any_encrypted || security.expects_tls() { HTTPS } else { HTTP };
-        let security = Arc::new(security);
-        let given = addresses.iter().map(|address| Node::new(address.as_ref(), scheme, &security, runtimes));
+        let network = Arc::new(Network::new(security, runtimes));
+        let given = addresses.iter().map(|address| Node::new(address.as_ref(), scheme, &network));
         let given: Vec<Node> = given.collect::<Result<_, _>>()?;
         if given.is_empty() {
             return Err(Error::invalid("nodes", "give at least one node, as host:port"));
@@ -90,8 +91,7 @@ impl Nodes {
         Ok(Nodes {
             given,
             scheme,
-            security,
-            runtimes: runtimes.clone(),
+            network,
             follows: true,
             aim: Mutex::default(),
             silence: Silence::default(),
@@ -101,13 +101,13 @@ impl Nodes {
     /// One connection, whatever is at its other end.
     pub(crate) fn over(channel: Channel, runtimes: &Runtimes) -> Nodes {
         let connections = Arc::new(Connections::given(channel));
-        let security = Arc::<Security>::default();
-        let node = Node { address: "the given channel".into(), connections, security: security.clone() };
+        let network = Arc::new(Network::new(Security::default(), runtimes));
+        let node =
+            Node { address: "the given channel".into(), connections, security: network.security.clone() };
         Nodes {
             given: vec![node],
             scheme: HTTP,
-            security,
-            runtimes: runtimes.clone(),
+            network,
             follows: false,
             aim: Mutex::default(),
             silence: Silence::default(),
@@ -125,7 +125,7 @@ impl Nodes {
         let first = first.expect("there is at least one node").clone();
         for node in self.given.iter().filter(|node| node.address != first.address) {
             if aim.is_due(&node.address) {
-                self.runtimes.returning.spawn(self.clone().probe(node.clone()));
+                self.network.runtimes.returning.spawn(self.clone().probe(node.clone()));
             }
         }
         first
@@ -149,14 +149,13 @@ impl Nodes {
             return;
         }
         let given = self.given.iter().find(|node| *node.address == *hint).cloned();
-        let Some(named) = given.or_else(|| Node::new(hint, self.scheme, &self.security, &self.runtimes).ok())
-        else {
+        let Some(named) = given.or_else(|| Node::new(hint, self.scheme, &self.network).ok()) else {
             return;
         };
         if !aim.shuns(hint) {
             aim.leader = Some(named);
         } else if aim.is_due(hint) {
-            self.runtimes.returning.spawn(self.clone().probe(named));
+            self.network.runtimes.returning.spawn(self.clone().probe(named));
         }
     }
 
@@ -197,7 +196,7 @@ impl Nodes {
             return;
         }
         let nodes = self.clone();
-        self.runtimes.returning.spawn(async move {
+        self.network.runtimes.returning.spawn(async move {
             sleep(GREET_AFTER).await;
             if nodes.silence.is_total() {
                 let node = nodes.pick();
@@ -260,7 +259,7 @@ impl Aim {
 
 impl Node {
     /// An address that does not say how to speak to it is spoken to by the `usual` scheme.
-    fn new(given: &str, usual: &str, security: &Arc<Security>, runtimes: &Runtimes) -> Result<Node, Error> {
+    fn new(given: &str, usual: &str, network: &Arc<Network>) -> Result<Node, Error> {
         let wrong = || {
             // What stands before an @ may be a secret.
             let shown = given.rsplit('@').next().unwrap_or_default();
@@ -281,8 +280,8 @@ impl Node {
         if uri.port_u16().is_none() || !is_whole || address.contains('@') {
             return Err(wrong());
         }
-        let connections = Arc::new(Connections::to(uri, security, runtimes)?);
-        Ok(Node { address: address.into(), connections, security: security.clone() })
+        let connections = Arc::new(Connections::to(uri, network)?);
+        Ok(Node { address: address.into(), connections, security: network.security.clone() })
     }
 
     /// Asks for something that changes nothing.
@@ -299,7 +298,7 @@ impl Node {
         self.security.sign(request);
     }
 
-    pub(crate) fn channel(&self, purpose: Purpose) -> Channel {
+    pub(crate) fn channel(&self, purpose: Purpose) -> Link {
         self.connections.channel(purpose)
     }
 }

@@ -3,13 +3,20 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_rustls::rustls::{
+    ClientConfig, RootCertStore,
+    crypto::{CryptoProvider, ring},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
 use tonic::{
     Request,
+    codegen::StdError,
     metadata::{Ascii, MetadataValue},
     transport::{Certificate, ClientTlsConfig, Endpoint, Identity},
 };
@@ -27,6 +34,8 @@ pub(crate) struct Security {
     /// A certificate and its private key (PEM).
     pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
     pub(crate) token: Token,
+    /// Made when it is first needed: reading the system's authorities takes time.
+    tls_for_http1: OnceLock<Arc<ClientConfig>>,
 }
 
 /// What the cluster knows the client by.
@@ -70,6 +79,35 @@ impl Security {
                 std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
             Error::invalid("certificates", format!("they cannot be used: {cause}"))
         })
+    }
+
+    /// The same certificates for HTTP/1.1.
+    #[allow(
+        deprecated,
+        reason = "tonic uses ring for HTTP/2, and both versions are to accept the same nodes"
+    )]
+    pub(crate) fn tls_for_http1(&self) -> Result<Arc<ClientConfig>, StdError> {
+        if let Some(config) = self.tls_for_http1.get() {
+            return Ok(config.clone());
+        }
+        let certificates = |pem| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &self.authorities {
+            Some(pem) => certificates(pem)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let provider =
+            CryptoProvider::get_default().cloned().unwrap_or_else(|| ring::default_provider().into());
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let builder = builder.with_root_certificates(roots);
+        let mut config = match &self.identity {
+            Some((chain, key)) => {
+                builder.with_client_auth_cert(certificates(chain)?, PrivateKeyDer::from_pem_slice(key)?)?
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Ok(self.tls_for_http1.get_or_init(|| Arc::new(config)).clone())
     }
 
     /// What cannot be read or sent would be left out, and nodes would miss it without saying why.

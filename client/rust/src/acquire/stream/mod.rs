@@ -35,6 +35,8 @@ use crate::{
 /// of requests that wait at a time. Cheap to clone; all clones share the stream. It is opened when it is first needed, and
 /// opened again at another node when it breaks.
 ///
+/// A stream needs HTTP/2 from end to end. Where only HTTP/1.1 reaches the nodes, its requests fail with [`Error::Invalid`].
+///
 /// ```no_run
 /// # use std::time::Duration;
 /// # use tollgate_client::{Client, Error};

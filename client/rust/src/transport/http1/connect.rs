@@ -1,0 +1,119 @@
+//! Translates unary calls of gRPC to [Connect's protocol](https://connectrpc.com/docs/protocol), and their responses back.
+
+use std::future::ready;
+
+use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
+use bytes::{BufMut, Bytes, BytesMut};
+use http::{
+    HeaderMap, HeaderValue, Request, Response, StatusCode, Uri,
+    header::{CONTENT_TYPE, TE},
+};
+use http_body_util::{BodyExt, Full};
+use prost::Message;
+use serde_json::Value;
+use tonic::{Code, ConnectError, Status, body::Body, codegen::StdError, metadata::MetadataMap};
+
+use crate::transport::fault::NOT_A_NODE;
+
+/// What gRPC puts before a message: a flag and the length.
+const PREFIX_BYTES: usize = 5;
+
+const PROTOBUF: &str = "application/proto";
+
+/// Connect's names of gRPC's codes, from 1 on.
+const CODES: &str = "canceled unknown invalid_argument deadline_exceeded not_found already_exists permission_denied resource_exhausted \
+    failed_precondition aborted out_of_range unimplemented internal unavailable data_loss unauthenticated";
+
+/// The request to this node.
+pub(super) async fn from_grpc(node: &Uri, request: Request<Body>) -> Result<Request<Full<Bytes>>, StdError> {
+    let (head, body) = request.into_parts();
+    let framed = body.collect().await?.to_bytes();
+    let mut uri = node.clone().into_parts();
+    uri.path_and_query = head.uri.path_and_query().cloned();
+    let message = framed.slice(PREFIX_BYTES.min(framed.len())..);
+    let mut request = Request::post(Uri::from_parts(uri)?).body(Full::new(message))?;
+    let headers = request.headers_mut();
+    *headers = head.headers;
+    headers.remove(TE);
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
+    headers.insert("connect-protocol-version", 1.into());
+    // hyper states no length for an empty message, and some proxies refuse such a POST.
+    headers.insert("content-length", framed.len().saturating_sub(PREFIX_BYTES).into());
+    if let Some(millis) = headers.remove("grpc-timeout").as_ref().and_then(millis) {
+        headers.insert("connect-timeout-ms", millis.into());
+    }
+    Ok(request)
+}
+
+/// The response, or the error as a [`Status`].
+pub(super) fn to_grpc(response: Response<Bytes>) -> Result<Response<Body>, StdError> {
+    if !is_message(&response) {
+        return Err(error(&response).map_or_else(|| foreign(response.status()), StdError::from));
+    }
+    let (head, message) = response.into_parts();
+    let mut framed = BytesMut::with_capacity(PREFIX_BYTES + message.len());
+    framed.put_u8(0);
+    framed.put_u32(message.len().try_into()?);
+    framed.put(message);
+    let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, 0.into())]);
+    let body = Full::new(framed.freeze()).with_trailers(ready(Some(Ok(trailers))));
+    Ok(Response::from_parts(head, Body::new(body)))
+}
+
+/// Whether a node has responded, not a proxy or another service.
+pub(crate) fn is_from_node(response: &Response<Bytes>) -> bool {
+    is_message(response) || error(response).is_some()
+}
+
+/// Whether a proxy says that the node fails for now. The request may have reached it.
+pub(crate) fn is_transient(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 429 | 499 | 500 | 502..=504 | 506..)
+}
+
+fn is_message(response: &Response<Bytes>) -> bool {
+    let kind = response.headers().get(CONTENT_TYPE);
+    response.status() == StatusCode::OK
+        && kind.is_some_and(|it| it.as_bytes().starts_with(PROTOBUF.as_bytes()))
+}
+
+/// The error in a response, if it has Connect's form.
+fn error(response: &Response<Bytes>) -> Option<Status> {
+    let error: Value = serde_json::from_slice(response.body()).ok()?;
+    let (code, _) = (1..).zip(CODES.split(' ')).find(|(_, name)| error["code"] == *name)?;
+    let message = error["message"].as_str().unwrap_or_default();
+    let details = error["details"].as_array().into_iter().flatten().filter_map(detail).collect();
+    let details = tonic_types::pb::Status { code, message: message.to_owned(), details }.encode_to_vec();
+    let metadata = MetadataMap::from_headers(response.headers().clone());
+    Some(Status::with_details_and_metadata(Code::from_i32(code), message, details.into(), metadata))
+}
+
+fn detail(detail: &Value) -> Option<prost_types::Any> {
+    let type_url = format!("type.googleapis.com/{}", detail["type"].as_str()?);
+    let value = STANDARD_NO_PAD.decode(detail["value"].as_str()?.trim_end_matches('=')).ok()?;
+    Some(prost_types::Any { type_url, value })
+}
+
+/// What a response means that no node gives.
+fn foreign(status: StatusCode) -> StdError {
+    let problem = format!("a proxy or another service responds with {status}");
+    match status {
+        StatusCode::PAYLOAD_TOO_LARGE => Status::invalid_argument(problem).into(),
+        _ if is_transient(status) => Status::unavailable(problem).into(),
+        _ => ConnectError(format!("{NOT_A_NODE} ({status})").into()).into(),
+    }
+}
+
+/// A `grpc-timeout`, which is a number and a unit, in milliseconds.
+fn millis(timeout: &HeaderValue) -> Option<u64> {
+    let text = timeout.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let number: u64 = number.parse().ok()?;
+    match unit {
+        "n" => Some(number.div_ceil(1_000_000)),
+        "u" => Some(number.div_ceil(1_000)),
+        "m" => Some(number),
+        "S" => number.checked_mul(1_000),
+        // tonic takes the finest unit that fits, and no deadline is longer than an hour.
+        _ => None,
+    }
+}

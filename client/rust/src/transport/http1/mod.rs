@@ -1,0 +1,106 @@
+//! Calls over HTTP/1.1, for networks that HTTP/2 does not cross. Nodes serve Connect's protocol at the paths of gRPC.
+
+mod connect;
+mod connector;
+pub(crate) mod seats;
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{Request, Response, Uri, header::PROXY_AUTHORIZATION};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::{
+    client::{legacy::Client, proxy::matcher::Matcher},
+    rt::{TokioExecutor, TokioTimer},
+};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{ConnectError, Status, body::Body, codegen::StdError};
+
+pub(crate) use self::connect::{is_from_node, is_transient};
+use self::connector::Connector;
+use crate::{
+    runtimes::Runtimes,
+    transport::{connections::Purpose, security::Security},
+};
+
+/// How long an unused connection is kept. Load balancers close theirs after 50 s or more, and a request that crosses that is lost.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+
+/// The largest response, as tonic has it.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// A client's connections over HTTP/1.1, either all direct or all through a proxy. [`seats`] bounds their number.
+pub(crate) struct Http1 {
+    connector: Connector,
+    asking: Pool,
+    returning: Pool,
+}
+
+/// Connections, and the runtime in which they live.
+struct Pool {
+    client: Client<Connector, Full<Bytes>>,
+    runtime: Handle,
+}
+
+impl Http1 {
+    pub(crate) fn new(proxies: Option<Matcher>, security: Arc<Security>, runtimes: &Runtimes) -> Http1 {
+        let connector = Connector::new(proxies, security);
+        let pool = |runtime: &Handle| Pool {
+            client: Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(IDLE_MAX)
+                .pool_max_idle_per_host(seats::WAITING_MAX)
+                .build(connector.clone()),
+            runtime: runtime.clone(),
+        };
+        Http1 { asking: pool(&runtimes.asking), returning: pool(&runtimes.returning), connector }
+    }
+
+    /// Whether requests to this node go through a proxy.
+    pub(crate) fn has_proxy_for(&self, node: &Uri) -> bool {
+        self.connector.proxy_for(node).is_some()
+    }
+
+    /// Makes a unary call of gRPC, and responds as gRPC does.
+    pub(crate) async fn call(
+        &self,
+        node: &Uri,
+        purpose: Purpose,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, StdError> {
+        connect::to_grpc(self.send(node, purpose, request).await?)
+    }
+
+    /// Sends a unary call of gRPC, and returns the response as it comes.
+    pub(crate) async fn send(
+        &self,
+        node: &Uri,
+        purpose: Purpose,
+        request: Request<Body>,
+    ) -> Result<Response<Bytes>, StdError> {
+        let mut request = connect::from_grpc(node, request).await?;
+        if let Some(credentials) = self.connector.credentials_in_requests(node) {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
+        }
+        let pool = if purpose == Purpose::Return { &self.returning } else { &self.asking };
+        // Dropping the exchange closes its connection, which cancels the call.
+        let exchange = AbortOnDropHandle::new(pool.runtime.spawn(exchange(pool.client.clone(), request)));
+        exchange.await.map_err(|_| Status::unavailable("the runtime of the connection has ended"))?
+    }
+}
+
+async fn exchange(
+    client: Client<Connector, Full<Bytes>>,
+    request: Request<Full<Bytes>>,
+) -> Result<Response<Bytes>, StdError> {
+    let response = client.request(request).await.map_err(|error| match error.is_connect() {
+        true => ConnectError(error.into()).into(),
+        false => StdError::from(error),
+    })?;
+    let (head, body) = response.into_parts();
+    Ok(Response::from_parts(head, Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,61 @@
+//! What a forward proxy sees. The node's address is never connected to.
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpListener,
+};
+use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
+
+use super::*;
+
+/// `name:password`, as it is sent.
+const CREDENTIALS: &str = "basic bmftztpwyxnzd29yza==";
+
+const RESPONSE: &str = "HTTP/1.1 200 OK\r\ncontent-type: application/proto\r\ncontent-length: 0\r\n\r\n";
+
+async fn call_through(proxy: &TcpListener, node: &'static str, security: Security) {
+    let proxies = Matcher::builder().all(format!("http://name:password@{}", proxy.local_addr().unwrap()));
+    let http1 = Http1::new(Some(proxies.build()), security.into(), &Runtimes::of_caller());
+    let request = Request::post("/Method").body(Body::empty()).unwrap();
+    http1.call(&Uri::from_static(node), Purpose::Ask, request).await.unwrap();
+}
+
+/// Returns the head of the request, in lower case.
+async fn respond(socket: &mut (impl AsyncRead + AsyncWrite + Unpin), response: &str) -> String {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(socket.read_u8().await.unwrap().into());
+    }
+    socket.write_all(response.as_bytes()).await.unwrap();
+    socket.flush().await.unwrap();
+    head.to_lowercase()
+}
+
+#[tokio::test]
+async fn a_plain_request_names_the_node_and_carries_the_password() {
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let serving = async { respond(&mut proxy.accept().await.unwrap().0, RESPONSE).await };
+    let (head, ()) = tokio::join!(serving, call_through(&proxy, "http://127.0.0.1:1", Security::default()));
+    assert!(head.starts_with("post http://127.0.0.1:1/method ") && head.contains(CREDENTIALS), "{head}");
+}
+
+#[tokio::test]
+#[allow(deprecated, reason = "ring is the only provider that is built")]
+async fn tls_goes_through_a_tunnel_and_the_node_sees_no_password() {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (chain, key) = (vec![made.cert.der().clone()], made.signing_key.serialize_der().try_into().unwrap());
+    let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
+    let mut security = Security::default();
+    security.authorities = Some(made.cert.pem().into());
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let serving = async {
+        let (mut socket, _) = proxy.accept().await.unwrap();
+        let outer = respond(&mut socket, "HTTP/1.1 200 OK\r\n\r\n").await;
+        let mut socket = TlsAcceptor::from(Arc::new(tls)).accept(socket).await.unwrap();
+        (outer, respond(&mut socket, RESPONSE).await, socket)
+    };
+    let ((outer, inner, _), ()) =
+        tokio::join!(serving, call_through(&proxy, "https://127.0.0.1:1", security));
+    assert!(outer.starts_with("connect 127.0.0.1:1 ") && outer.contains(CREDENTIALS), "{outer}");
+    assert!(inner.starts_with("post /method ") && !inner.contains(CREDENTIALS), "{inner}");
+}

@@ -1,0 +1,75 @@
+//! What the generated clients of gRPC call: a channel of HTTP/2, or its stand-in over HTTP/1.1.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use futures_util::{
+    TryFutureExt,
+    future::{Either, ErrInto},
+};
+use http::{Request, Response};
+use tonic::{
+    ConnectError,
+    body::Body,
+    codegen::{BoxFuture, Service, StdError},
+    transport::{Channel, channel::ResponseFuture},
+};
+
+use crate::transport::{connections::Purpose, fault::STREAM_NEEDS_HTTP2, route::Route};
+
+/// The way of one try to a node.
+pub(crate) enum Link {
+    /// The node is known to speak HTTP/2.
+    Http2(Channel),
+    /// It has not answered yet. HTTP/2 is tried, and if that fails, another way is looked for.
+    Untried(Channel, Arc<Route>),
+    /// Only HTTP/1.1 reaches it.
+    Http1(Arc<Route>, Purpose),
+}
+
+impl Link {
+    /// Whether a call takes a connection of its own.
+    pub(crate) fn is_http1(&self) -> bool {
+        matches!(self, Link::Http1(..))
+    }
+}
+
+impl Service<Request<Body>> for Link {
+    type Response = Response<Body>;
+    type Error = StdError;
+    type Future = Either<ErrInto<ResponseFuture, StdError>, BoxFuture<Response<Body>, StdError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        match self {
+            Link::Http2(channel) | Link::Untried(channel, _) => {
+                channel.poll_ready(context).map_err(Into::into)
+            }
+            Link::Http1(..) => Poll::Ready(Ok(())),
+        }
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        match self {
+            Link::Http2(channel) => Either::Left(channel.call(request).err_into()),
+            Link::Untried(channel, route) => {
+                Either::Right(Box::pin(route.clone().learn_from(channel.call(request))))
+            }
+            Link::Http1(route, purpose) => {
+                Either::Right(Box::pin(over_http1(route.clone(), *purpose, request)))
+            }
+        }
+    }
+}
+
+async fn over_http1(
+    route: Arc<Route>,
+    purpose: Purpose,
+    request: Request<Body>,
+) -> Result<Response<Body>, StdError> {
+    if request.uri().path().ends_with("/StreamPermits") {
+        return Err(ConnectError(STREAM_NEEDS_HTTP2.into()).into());
+    }
+    route.call_over_http1(purpose, request).await
+}

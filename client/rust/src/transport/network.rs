@@ -1,0 +1,75 @@
+//! What a client's connections to all nodes have in common.
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
+
+use http::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
+
+use crate::{
+    runtimes::Runtimes,
+    transport::{
+        http1::{Http1, seats::Seats},
+        security::Security,
+    },
+};
+
+/// The ways to the nodes.
+pub(crate) struct Network {
+    pub(crate) security: Arc<Security>,
+    pub(crate) runtimes: Runtimes,
+    pub(crate) seats: Seats,
+    pub(super) direct: Http1,
+    pub(super) proxied: Http1,
+    /// The way by which a node has first answered. Many proxies are for the internet alone, so a node that fails later is not looked for there.
+    reach: OnceLock<Reach>,
+}
+
+/// How nodes are reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Direct,
+    Proxy,
+}
+
+impl Network {
+    /// With the proxies of `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
+    pub(crate) fn new(security: Security, runtimes: &Runtimes) -> Network {
+        let security = Arc::new(security);
+        Network {
+            direct: Http1::new(None, security.clone(), runtimes),
+            proxied: Http1::new(Some(Matcher::from_env()), security.clone(), runtimes),
+            security,
+            runtimes: runtimes.clone(),
+            seats: Seats::default(),
+            reach: OnceLock::new(),
+        }
+    }
+
+    /// A node has answered in this way.
+    pub(super) fn reached(&self, reach: Reach) {
+        self.reach.get_or_init(|| reach);
+    }
+
+    /// Whether calls to this node go through a proxy.
+    pub(super) fn uses_proxy(&self, node: &Uri) -> bool {
+        self.reach.get() == Some(&Reach::Proxy) && self.has_proxy(node)
+    }
+
+    /// Whether a proxy might reach this node, while none has answered yet.
+    pub(super) fn may_need_proxy(&self, node: &Uri) -> bool {
+        self.reach.get().is_none() && self.has_proxy(node)
+    }
+
+    fn has_proxy(&self, node: &Uri) -> bool {
+        !is_loopback(node) && self.proxied.has_proxy_for(node)
+    }
+}
+
+/// At a proxy, such an address would mean the proxy's own machine.
+fn is_loopback(node: &Uri) -> bool {
+    let host = node.host().unwrap_or_default().trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}

@@ -1,0 +1,104 @@
+//! What a response says about the way to a node, and the request that is sent to find out.
+
+use std::{error::Error, future::poll_fn, iter};
+
+use bytes::Bytes;
+use http::{Request, Response, Uri, header::CONTENT_TYPE};
+use http_body_util::Full;
+use tokio::time::timeout;
+use tonic::{
+    ConnectError,
+    body::Body,
+    codegen::{Service, StdError},
+    transport::{self, Endpoint},
+};
+
+use crate::transport::{
+    attempt::TRY_TIMEOUT,
+    connections::Purpose,
+    http1::{Http1, is_transient},
+};
+
+/// What h2, tonic and rustls say when the other side does not speak HTTP/2. Their texts are all that there is of them.
+const NOT_HTTP2: [&str; 3] = ["frame with invalid size", "H2NotNegotiated", "NoApplicationProtocol"];
+
+/// How a call over HTTP/2 ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Http2Outcome {
+    /// With a response of gRPC.
+    Grpc,
+    /// The other side does not speak HTTP/2, or passes the call on as HTTP/1.1. It was not carried out.
+    Unsupported,
+    /// With a status of HTTP that refuses it for another reason. It was not carried out.
+    Rejected,
+    /// The connection broke, or the response makes no sense. It may have been carried out.
+    Broken,
+    /// A proxy has no node for now, or the time is over.
+    Unavailable,
+    /// No connection could be made.
+    Unconnected,
+}
+
+impl Http2Outcome {
+    pub(super) fn of(result: &Result<Response<Body>, transport::Error>) -> Http2Outcome {
+        let response = match result {
+            Ok(response) => response,
+            Err(error) => return Http2Outcome::of_error(error),
+        };
+        let kind = response.headers().get(CONTENT_TYPE);
+        match response.status().as_u16() {
+            200 if kind.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) => {
+                Http2Outcome::Grpc
+            }
+            415 | 505 => Http2Outcome::Unsupported,
+            _ if is_transient(response.status()) => Http2Outcome::Unavailable,
+            400.. => Http2Outcome::Rejected,
+            _ => Http2Outcome::Broken,
+        }
+    }
+
+    fn of_error(error: &transport::Error) -> Http2Outcome {
+        let texts: String = causes(error).map(|cause| format!("{cause} {cause:?}")).collect();
+        if NOT_HTTP2.iter().any(|sign| texts.contains(sign)) {
+            Http2Outcome::Unsupported
+        } else if causes(error).any(|cause| cause.is::<ConnectError>()) {
+            Http2Outcome::Unconnected
+        } else {
+            Http2Outcome::Broken
+        }
+    }
+}
+
+/// Asks over a new connection of HTTP/2.
+pub(super) async fn over_http2(endpoint: &Endpoint) -> Http2Outcome {
+    let mut channel = endpoint.connect_lazy();
+    let asking = async {
+        poll_fn(|context| channel.poll_ready(context)).await?;
+        channel.call(request()).await
+    };
+    timeout(TRY_TIMEOUT, asking).await.map_or(Http2Outcome::Unavailable, |result| Http2Outcome::of(&result))
+}
+
+/// Asks over HTTP/1.1. A node without a leader is to say so at once.
+pub(super) async fn over_http1(http1: &Http1, node: &Uri) -> Result<Response<Bytes>, StdError> {
+    let mut request = request();
+    request.headers_mut().insert("grpc-timeout", http::HeaderValue::from_static("100m"));
+    timeout(TRY_TIMEOUT, http1.send(node, Purpose::Return, request)).await?
+}
+
+/// The innermost cause, which is the system's or that of TLS.
+pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().map(ToString::to_string).unwrap_or_default()
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    iter::successors(Some(error), |cause| (*cause).source())
+}
+
+/// It changes nothing, and shows no token to a proxy that may never be used: a node's refusal is as good as its answer.
+fn request() -> Request<Body> {
+    let empty_message = Body::new(Full::new(Bytes::from_static(&[0; 5])));
+    let request = Request::post("/tollgate.v1.ClusterService/GetCluster");
+    let request = request.header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
+    request.body(empty_message).expect("a valid path and valid headers")
+}

@@ -1,0 +1,147 @@
+//! Nodes that only HTTP/1.1 reaches.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use tokio::task::JoinSet;
+use tollgate_client::{Client, Error, v1::AddMemberRequest};
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+use crate::{
+    fake::{Node, denied, eventually, granted, queue_full, refusal, slot},
+    relay::Relay,
+};
+
+const PATIENCE: Duration = Duration::from_secs(900);
+
+/// A node, a relay before it, and a client that has found its way.
+async fn relayed() -> (Node, Relay, Client) {
+    let node = Node::start().await;
+    let relay = Relay::before(&node).await;
+    let client = Client::builder([&relay.address]).token("secret").connect().unwrap().with_deadline(PATIENCE);
+    drop(client.acquire("first").await.unwrap());
+    node.script().acquires.clear();
+    (node, relay, client)
+}
+
+#[tokio::test]
+async fn a_permit_is_acquired_and_released_with_the_token() {
+    let (node, relay, client) = relayed().await;
+    node.on_acquire(|_, _| granted(slot("held", PATIENCE)));
+    client.acquire("crm").await.unwrap().release().await.unwrap();
+    assert!(node.script().releases.iter().any(|release| release.permit_id == "held"));
+    assert_eq!(relay.script.lock().headers["authorization"], "Bearer secret");
+}
+
+#[tokio::test]
+async fn errors_keep_their_reasons_and_details() {
+    let (node, _relay, client) = relayed().await;
+    let fails = async |status: Status| {
+        node.on_acquire(move |_, _| Err(status.clone()));
+        client.acquire("crm").await.unwrap_err()
+    };
+    let error = fails(refusal(Code::NotFound, "RESOURCE_NOT_FOUND")).await;
+    assert!(matches!(&error, Error::NotFound { reason, .. } if reason == "RESOURCE_NOT_FOUND"), "{error:?}");
+    let details = ErrorDetails::with_bad_request_violation("lease", "too long");
+    let error = fails(Status::with_error_details(Code::InvalidArgument, "invalid", details)).await;
+    assert!(
+        matches!(&error, Error::Invalid { violations, .. } if violations[0].field == "lease"),
+        "{error:?}"
+    );
+    let error = fails(queue_full(PATIENCE * 2)).await;
+    assert!(
+        matches!(error, Error::QueueFull { retry_after, .. } if retry_after == PATIENCE * 2),
+        "{error:?}"
+    );
+    let error = fails(refusal(Code::Unauthenticated, "UNAUTHENTICATED")).await;
+    assert!(error.to_string().contains("TOLLGATE_TOKEN"), "{error}");
+}
+
+#[tokio::test]
+async fn the_leader_that_a_response_names_is_asked_next() {
+    let ((node, _relay, client), leader) = (relayed().await, Node::start().await);
+    node.script().leader = Some(leader.address.clone());
+    for resource in ["here", "there"] {
+        drop(client.acquire(resource).await.unwrap());
+    }
+    assert_eq!(leader.script().acquires[0].resource, "there");
+}
+
+#[tokio::test]
+async fn a_change_is_made_once_and_a_lost_answer_stays_unknown() {
+    let node = Node::start().await;
+    let relay = Relay::before(&node).await;
+    let client = Client::connect([&relay.address]).unwrap().with_deadline(PATIENCE);
+    client.cluster().add(AddMemberRequest::default()).await.unwrap();
+    relay.script.lock().fails_with = Some(StatusCode::BAD_GATEWAY);
+    let error = client.cluster().add(AddMemberRequest::default()).await.unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
+    assert_eq!(node.script().additions.len(), 2);
+}
+
+#[tokio::test]
+async fn another_service_is_a_wrong_address() {
+    let node = Node::start().await;
+    let relay = Relay::before(&node).await;
+    relay.script.lock().fails_with = Some(StatusCode::NOT_FOUND);
+    let error = Client::connect([&relay.address]).unwrap().acquire("crm").await.unwrap_err();
+    assert!(
+        matches!(&error, Error::Invalid { violations, .. } if violations[0].field == "TOLLGATE_NODES"),
+        "{error:?}"
+    );
+}
+
+#[tokio::test]
+async fn tls_needs_the_right_authority() {
+    let node = Node::start().await;
+    let ((relay, right), (_, wrong)) = (Relay::encrypted(&node).await, Relay::encrypted(&node).await);
+    let trusting = |pem: String| Client::builder([&relay.address]).authorities(pem).connect().unwrap();
+    drop(trusting(right).acquire("crm").await.unwrap());
+    let error = trusting(wrong).acquire("crm").await.unwrap_err();
+    assert!(error.to_string().contains("TOLLGATE_CA"), "{error}");
+}
+
+#[tokio::test]
+async fn a_stream_says_that_it_needs_http2() {
+    let (_node, _relay, client) = relayed().await;
+    let error = client.stream().acquire(client.acquire("crm")).await.unwrap_err();
+    assert!(matches!(error, Error::Invalid { .. }) && error.to_string().contains("needs HTTP/2"), "{error}");
+    drop(client.acquire("crm").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_crowd_takes_few_connections_and_holds_up_nothing_else() {
+    let (node, _relay, client) = relayed().await;
+    node.on_acquire(|request, _| granted(slot(&request.request_id, PATIENCE)));
+    let held = client.acquire("crm").await.unwrap();
+    node.script().holds = true;
+    let mut crowd = JoinSet::new();
+    for n in 0..300 {
+        crowd.spawn(client.acquire("crm").consumer(format!("c{n}")).wait_up_to(PATIENCE).into_future());
+    }
+    eventually(|| node.script().held >= 24).await;
+    held.release().await.unwrap();
+    node.script().let_go_of("other");
+    drop(client.acquire("other").wait_up_to(PATIENCE).await.unwrap());
+    assert!(node.script().held < 64);
+    node.script().let_go();
+    assert!(crowd.join_all().await.iter().all(Result::is_ok));
+}
+
+#[tokio::test]
+async fn a_long_wait_is_polled_and_keeps_its_turn() {
+    let (node, relay, client) = relayed().await;
+    (relay.script.lock().ends_polls, node.script().holds) = (true, true);
+    let waiting = tokio::spawn(client.acquire("crm").wait_up_to(PATIENCE).into_future());
+    eventually(|| node.script().acquires.len() >= 2).await;
+    node.script().let_go();
+    drop(waiting.await.unwrap().unwrap());
+    let asked = node.script().acquires.clone();
+    assert_eq!((&asked[1].request_id, asked[1].attempt), (&asked[0].request_id, 2));
+    assert!(asked[1].waited_for.is_some_and(|waited| waited.seconds > 0));
+
+    node.on_acquire(|_, _| denied(PATIENCE * 2));
+    let error = client.acquire("crm").wait_up_to(PATIENCE).await.unwrap_err();
+    assert!(matches!(error, Error::Denied(_)), "an early denial is meant: {error:?}");
+}

@@ -1,0 +1,143 @@
+//! A relay that speaks only HTTP/1.1, and serves Connect's protocol for a fake node.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use prost::Message;
+use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
+use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
+use tokio_util::{either::Either, task::AbortOnDropHandle};
+use tonic::{Code, Status, body::Body, transport::Channel};
+use tower::ServiceExt;
+
+use crate::fake::{Node, denied};
+
+pub struct Relay {
+    pub address: String,
+    pub script: Arc<Mutex<Script>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+#[derive(Default)]
+pub struct Script {
+    /// Of the last request.
+    pub headers: HeaderMap,
+    /// It passes requests on, and responds with this status whatever the node says.
+    pub fails_with: Option<StatusCode>,
+    /// It denies a request that is held until most of its deadline has passed, as nodes do.
+    pub ends_polls: bool,
+}
+
+impl Relay {
+    pub async fn before(node: &Node) -> Relay {
+        Relay::start(node, None).await
+    }
+
+    /// One that speaks TLS, and its certificate (PEM).
+    #[allow(deprecated, reason = "ring is the only provider that is built")]
+    pub async fn encrypted(node: &Node) -> (Relay, String) {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let (chain, key) =
+            (vec![made.cert.der().clone()], made.signing_key.serialize_der().try_into().unwrap());
+        let mut tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
+        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+        (Relay::start(node, Some(Arc::new(tls).into())).await, made.cert.pem())
+    }
+
+    async fn start(node: &Node, tls: Option<TlsAcceptor>) -> Relay {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let node = Channel::from_shared(format!("http://{}", node.address)).unwrap().connect_lazy();
+        let script = Arc::<Mutex<Script>>::default();
+        let shared = script.clone();
+        let task = tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                tokio::spawn(serve(socket, tls.clone(), node.clone(), shared.clone()));
+            }
+        });
+        Relay { address, script, _task: AbortOnDropHandle::new(task) }
+    }
+}
+
+async fn serve(
+    mut socket: TcpStream,
+    tls: Option<TlsAcceptor>,
+    node: Channel,
+    script: Arc<Mutex<Script>>,
+) -> Option<()> {
+    let mut start = [0; 3];
+    socket.peek(&mut start).await.ok()?;
+    if &start == b"PRI" {
+        // As nginx responds to HTTP/2.
+        socket.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n").await.ok()?;
+        return socket.read_to_end(&mut Vec::new()).await.ok().map(drop);
+    }
+    let socket = match tls {
+        Some(tls) => Either::Left(tls.accept(socket).await.ok()?),
+        None => Either::Right(socket),
+    };
+    let service = service_fn(|request| respond(request, node.clone(), script.clone()));
+    http1::Builder::new().serve_connection(TokioIo::new(socket), service).await.ok()
+}
+
+async fn respond(
+    request: Request<Incoming>,
+    node: Channel,
+    script: Arc<Mutex<Script>>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
+    assert_eq!(request.headers()["content-type"], "application/proto");
+    script.lock().headers = request.headers().clone();
+    let stated = request.headers().get("connect-timeout-ms").filter(|_| script.lock().ends_polls);
+    let held_for = stated
+        .map_or(Duration::MAX, |it| Duration::from_millis(it.to_str().unwrap().parse().unwrap()) * 3 / 5);
+    let denial = |_| Ok((HeaderMap::new(), denied(Duration::from_secs(1)).unwrap().encode_to_vec().into()));
+    let answer = timeout(held_for, pass_on(request, node)).await.unwrap_or_else(denial);
+    let response = match (script.lock().fails_with, answer) {
+        (Some(status), _) => Response::builder().status(status).body("<html>".into()),
+        (None, Err(status)) => Response::builder().status(400).body(error(&status).into()),
+        (None, Ok((headers, message))) => {
+            let mut response = Response::builder().header("content-type", "application/proto");
+            if let Some(leader) = headers.get("tollgate-leader") {
+                response = response.header("tollgate-leader", leader);
+            }
+            response.body(Full::new(message))
+        }
+    };
+    Ok(response.unwrap())
+}
+
+async fn pass_on(request: Request<Incoming>, node: Channel) -> Result<(HeaderMap, Bytes), Status> {
+    let call = Request::post(request.uri()).header("content-type", "application/grpc");
+    let message = request.collect().await.unwrap().to_bytes();
+    let framed = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
+    let response = node.oneshot(call.body(Body::new(Full::from(framed))).unwrap()).await;
+    let (head, body) = response.map_err(|error| Status::from_error(error.into()))?.into_parts();
+    match Status::from_header_map(&head.headers) {
+        Some(status) => Err(status),
+        None => Ok((head.headers, body.collect().await?.to_bytes().slice(5..))),
+    }
+}
+
+fn error(status: &Status) -> String {
+    let code = match status.code() {
+        Code::InvalidArgument => "invalid_argument",
+        Code::NotFound => "not_found",
+        Code::ResourceExhausted => "resource_exhausted",
+        Code::Unauthenticated => "unauthenticated",
+        _ => "unavailable",
+    };
+    let details = tonic_types::pb::Status::decode(status.details()).unwrap().details;
+    let detail = |it: &prost_types::Any| json!({ "type": it.type_url.rsplit('/').next(), "value": STANDARD_NO_PAD.encode(&it.value) });
+    json!({ "code": code, "message": status.message(), "details": details.iter().map(detail).collect::<Vec<_>>() }).to_string()
+}
