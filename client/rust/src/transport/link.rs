@@ -43,10 +43,8 @@ impl Service<Request<Body>> for Link {
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), StdError>> {
         match self {
-            Link::Http2(channel) | Link::Untried(channel, _) => {
-                channel.poll_ready(context).map_err(Into::into)
-            }
-            Link::Http1(..) => Poll::Ready(Ok(())),
+            Link::Http2(channel) => channel.poll_ready(context).map_err(Into::into),
+            Link::Untried(..) | Link::Http1(..) => Poll::Ready(Ok(())),
         }
     }
 
@@ -54,7 +52,7 @@ impl Service<Request<Body>> for Link {
         match self {
             Link::Http2(channel) => Either::Left(channel.call(request).err_into()),
             Link::Untried(channel, route) => {
-                Either::Right(Box::pin(route.clone().learn_from(channel.call(request))))
+                Either::Right(Box::pin(route.clone().try_http2(channel.clone(), request)))
             }
             Link::Http1(route, purpose) => {
                 Either::Right(Box::pin(over_http1(route.clone(), *purpose, request)))

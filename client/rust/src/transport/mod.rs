@@ -3,6 +3,7 @@
 pub(crate) mod attempt;
 pub(crate) mod connections;
 pub(crate) mod fault;
+mod first_call;
 pub(crate) mod http1;
 mod link;
 mod network;

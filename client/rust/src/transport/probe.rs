@@ -10,7 +10,7 @@ use tonic::{
     ConnectError,
     body::Body,
     codegen::{Service, StdError},
-    transport::{self, Endpoint},
+    transport::Endpoint,
 };
 
 use crate::transport::{
@@ -40,10 +40,10 @@ pub(super) enum Http2Outcome {
 }
 
 impl Http2Outcome {
-    pub(super) fn of(result: &Result<Response<Body>, transport::Error>) -> Http2Outcome {
+    pub(super) fn of(result: &Result<Response<Body>, StdError>) -> Http2Outcome {
         let response = match result {
             Ok(response) => response,
-            Err(error) => return Http2Outcome::of_error(error),
+            Err(error) => return Http2Outcome::of_error(&**error),
         };
         let kind = response.headers().get(CONTENT_TYPE);
         match response.status().as_u16() {
@@ -57,7 +57,7 @@ impl Http2Outcome {
         }
     }
 
-    fn of_error(error: &transport::Error) -> Http2Outcome {
+    fn of_error(error: &(dyn Error + 'static)) -> Http2Outcome {
         let texts: String = causes(error).map(|cause| format!("{cause} {cause:?}")).collect();
         if NOT_HTTP2.iter().any(|sign| texts.contains(sign)) {
             Http2Outcome::Unsupported
@@ -74,7 +74,7 @@ pub(super) async fn over_http2(endpoint: &Endpoint) -> Http2Outcome {
     let mut channel = endpoint.connect_lazy();
     let asking = async {
         poll_fn(|context| channel.poll_ready(context)).await?;
-        channel.call(request()).await
+        Ok(channel.call(request()).await?)
     };
     timeout(TRY_TIMEOUT, asking).await.map_or(Http2Outcome::Unavailable, |result| Http2Outcome::of(&result))
 }

@@ -10,16 +10,20 @@ use std::{
 
 use http::{Request, Response, uri::Scheme};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 use tonic::{
     ConnectError,
     body::Body,
     codegen::StdError,
-    transport::{Channel, Endpoint, channel::ResponseFuture},
+    transport::{Channel, Endpoint},
 };
 
 use crate::transport::{
     connections::{CONNECT_TIMEOUT, Purpose},
+    first_call,
     http1::is_from_node,
     link::Link,
     network::{Network, Reach},
@@ -38,6 +42,8 @@ pub(crate) struct Route {
     version: OnceLock<Version>,
     /// Held while probes are under way.
     searching: Arc<tokio::sync::Mutex<()>>,
+    /// A connection has timed out.
+    unreachable: Notify,
     /// Why the proxy did not reach the node, either.
     proxy_failure: Mutex<Option<String>>,
 }
@@ -50,8 +56,8 @@ enum Version {
 
 impl Route {
     pub(super) fn new(endpoint: Endpoint, network: Arc<Network>) -> Route {
-        let (version, searching, proxy_failure) = Default::default();
-        Route { endpoint, network, version, searching, proxy_failure }
+        let (version, searching, unreachable, proxy_failure) = Default::default();
+        Route { endpoint, network, version, searching, unreachable, proxy_failure }
     }
 
     /// The way for the next try. `channel` is that of HTTP/2.
@@ -73,15 +79,19 @@ impl Route {
         http1.call(node, purpose, request).await
     }
 
-    /// Awaits a call over HTTP/2 to a node that has not answered yet.
-    pub(super) async fn learn_from(
+    /// Makes a call over HTTP/2 to a node that has not answered yet.
+    pub(super) async fn try_http2(
         self: Arc<Route>,
-        call: ResponseFuture,
+        channel: Channel,
+        request: Request<Body>,
     ) -> Result<Response<Body>, StdError> {
         let began = Instant::now();
-        let result = call.await;
+        let result = first_call::call(channel, request, &self.unreachable).await;
         let patience = began.elapsed().clamp(PROBES_AWAITED_FOR, CONNECT_TIMEOUT);
         let outcome = Http2Outcome::of(&result);
+        if outcome == Http2Outcome::Unconnected && began.elapsed() >= CONNECT_TIMEOUT {
+            self.unreachable.notify_waiters();
+        }
         match outcome {
             Http2Outcome::Grpc => self.speaks_http2(),
             Http2Outcome::Unsupported | Http2Outcome::Rejected => {
@@ -99,9 +109,9 @@ impl Route {
                 if outcome == Http2Outcome::Unconnected
                     && self.network.may_need_proxy(self.endpoint.uri()) =>
             {
-                ConnectError(format!("{}; {also}", root_cause(&error)).into()).into()
+                ConnectError(format!("{}; {also}", root_cause(&*error)).into()).into()
             }
-            _ => error.into(),
+            _ => error,
         })
     }
 

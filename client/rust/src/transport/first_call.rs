@@ -1,0 +1,47 @@
+//! Calls to a node that has not answered yet.
+//!
+//! A channel fails one call for each connection that it cannot make. Where packets are lost, a thousand calls would fail in a thousand seconds,
+//! so the first that fails takes the others with it.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, OnceLock},
+};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::BodyExt;
+use tokio::sync::Notify;
+use tonic::{
+    ConnectError,
+    body::Body,
+    codegen::{Service, StdError},
+    transport::Channel,
+};
+
+/// Makes the call, unless `unreachable` is notified before its message has left. After that, the message can never leave.
+pub(super) async fn call(
+    mut channel: Channel,
+    request: Request<Body>,
+    unreachable: &Notify,
+) -> Result<Response<Body>, StdError> {
+    let is_sent = Arc::new(OnceLock::new());
+    let may_leave = is_sent.clone();
+    let unless_withdrawn =
+        move |frame| if *may_leave.get_or_init(|| true) { frame } else { Frame::data(Bytes::new()) };
+    let request = request.map(|body| Body::new(body.map_frame(unless_withdrawn)));
+    let mut call = pin!(async {
+        poll_fn(|context| channel.poll_ready(context)).await?;
+        Ok(channel.call(request).await?)
+    });
+    tokio::select! {
+        biased;
+        result = &mut call => result,
+        () = unreachable.notified() => match is_sent.get_or_init(|| false) {
+            true => call.await,
+            false => Err(ConnectError("no connection could be made in time".into()).into()),
+        },
+    }
+}
