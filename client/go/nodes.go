@@ -32,6 +32,10 @@ type nodes struct {
 	// shunned: nodes that failed, and until when they are left alone. One may never be reached from here, so no call is spent on finding out: it
 	// is probed when its time is over and somebody names it.
 	shunned map[string]time.Time
+	// reached: nodes that were named, and have answered a probe. Behind a load balancer none does, and a call that waited for one could lose its lease.
+	reached map[string]bool
+	// named is the leader that was named last.
+	named string
 }
 
 // newNodes knows some nodes. Without any, they are those that the environment names.
@@ -40,7 +44,7 @@ func newNodes(isTLS bool, addresses []string, isAlive func(context.Context, stri
 	if len(addresses) == 0 {
 		source, text = "TOLLGATE_NODES", cmp.Or(variable("TOLLGATE_NODES"), nodesDefault)
 	}
-	known := &nodes{isAlive: isAlive, shunned: map[string]time.Time{}}
+	known := &nodes{isAlive: isAlive, shunned: map[string]time.Time{}, reached: map[string]bool{}}
 	isBetween := func(letter rune) bool { return strings.ContainsRune(",;\"' \t\r\n", letter) }
 	for _, address := range strings.FieldsFunc(text, isBetween) {
 		node, err := urlOf(isTLS, source, address)
@@ -116,11 +120,16 @@ func (n *nodes) learn(node, leader string) {
 	named := scheme + "://" + leader
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if _, isShunned := n.shunned[named]; isShunned {
-		n.probeIfDue(named)
-	} else {
+	n.named = named
+	_, isShunned := n.shunned[named]
+	if !isShunned && (n.reached[named] || slices.Contains(n.given, named)) {
 		n.leader = named
+		return
 	}
+	if !isShunned {
+		n.shunned[named] = time.Time{}
+	}
+	n.probeIfDue(named)
 }
 
 // failed turns to another node.
@@ -150,8 +159,12 @@ func (n *nodes) probeIfDue(node string) {
 		defer cancel()
 		if n.isAlive(ctx, node) {
 			n.mutex.Lock()
+			defer n.mutex.Unlock()
 			delete(n.shunned, node)
-			n.mutex.Unlock()
+			n.reached[node] = true
+			if n.named == node {
+				n.leader = node
+			}
 		}
 	}()
 }
