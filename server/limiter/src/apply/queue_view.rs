@@ -248,7 +248,7 @@ impl Limiter {
     }
 
     /// Whether the resource loses much of its rate if nothing is granted for so long while requests wait. A leaky bucket saves
-    /// nothing up for later, a token bucket no more than its capacity.
+    /// nothing up for later, a token bucket no more than what it does not keep back for late calls.
     pub fn loses_rate(&self, name: &ResourceName, idle: Span) -> bool {
         let Some(resource) = self.definition(name) else { return false };
         resource.limits.iter().filter(|limit| !limit.shadow).any(|limit| {
@@ -256,7 +256,8 @@ impl Limiter {
                 LimitKind::LeakyBucket(bucket) => (bucket.period.0 / bucket.amount.max(1), 0),
                 LimitKind::TokenBucket(bucket) => {
                     let spacing = bucket.refill_period.0 / bucket.refill_amount.max(1);
-                    (spacing, spacing.saturating_mul(bucket.capacity.saturating_sub(1)))
+                    let whole = spacing.saturating_mul(bucket.capacity.saturating_sub(1));
+                    (spacing, whole - resource.dispatch_tolerance.0.min(whole / 2))
                 }
                 _ => return false,
             };

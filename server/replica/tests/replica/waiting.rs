@@ -140,10 +140,20 @@ fn those_who_wait_for_a_bucket_that_saves_nothing_up_get_its_whole_rate() {
     });
 }
 
+#[test]
+fn a_small_bucket_gives_its_whole_rate_though_it_keeps_room_for_late_calls() {
+    for capacity in [2, 3, 4, 6, 8, 12, 16] {
+        let bucket = TokenBucket { capacity, refill_amount: 700, refill_period: Span::from_secs(1) };
+        let granted = granted_in_half_a_second(1, &LimitKind::TokenBucket(bucket));
+        assert!(granted >= 330, "{granted} with a capacity of {capacity}");
+    }
+}
+
 /// Of 700 a second.
 fn granted_in_half_a_second(seed: u64, bucket: &LimitKind) -> usize {
     let mut cluster = Cluster::found(seed, 3);
-    let leader = define(&mut cluster, with_limit("paced", bucket.clone()));
+    let dispatch_tolerance = Span::from_millis(500);
+    let leader = define(&mut cluster, Resource { dispatch_tolerance, ..with_limit("paced", bucket.clone()) });
     let calls: Vec<_> = (0..400).map(|_| cluster.call(leader, waiting("", MINUTE_MS))).collect();
     cluster.run(500);
     calls.iter().filter(|call| cluster.reply(**call).is_some()).count()
