@@ -156,12 +156,6 @@ proptest! {
         later in 0u64..20_000,
         count in 2_000u64..6_000,
     ) {
-        // The last calls may wait for the rest of their chunk, which is less than a hundredth only if there are many windows.
-        let periods = resource.limits.iter().filter_map(|limit| match &limit.kind {
-            LimitKind::SlidingWindow(window) if used > 0 => Some(window.period.0),
-            _ => None,
-        });
-        let window = periods.max().unwrap_or(0);
         let (limiter, now) = in_use(resource, used, Span::from_millis(later));
         let step = instant_calls(count);
         let estimated = estimate(&limiter, now, vec![step.clone()]).duration;
@@ -172,6 +166,6 @@ proptest! {
         };
         // What one holds up differs by the pieces in which another lets it through.
         let part = if is_by_turns { 10 } else { 100 };
-        prop_assert!(estimated.0.abs_diff(real.0) <= (real.0 / part).max(window), "{estimated} for {real}");
+        prop_assert!(estimated.0.abs_diff(real.0) <= real.0 / part, "{estimated} for {real}");
     }
 }
