@@ -2,7 +2,7 @@
 //!
 //! The router hides the search for the leader. It follows leader hints, waits for an election to end, and retries by
 //! itself whenever that cannot do harm: when nothing was done, or when the call is safe to repeat. What it cannot hide
-//! it reports: [`Refusal::OutcomeUnknown`] when the leader was lost while it had a call that is not safe to repeat.
+//! it reports: [`ReplicaError::OutcomeUnknown`] when the leader was lost while it had a call that is not safe to repeat.
 //!
 //! The leader is likely to change while a request waits in the queue. A retry states the time that the request has
 //! waited, so that it keeps its place in the queue. If the client gave no request id, the router generates one, so that
@@ -14,9 +14,9 @@ mod retry_state;
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::watch;
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 use tollgate_replica::{
-    call::{Call, Refusal},
+    call::{Call, ReplicaError},
     clock::Deadline,
     handle::{ReplicaHandle, Status},
     members::NodeId,
@@ -65,9 +65,9 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// Every [`Refusal`] but `NotLeader`, whose hint is followed here: [`Refusal::NoLeader`] within
-    /// [`LEADERLESS_PATIENCE`] when no leader is known, [`Refusal::DeadlineExceeded`] when the time is over while a
-    /// leader has the call, [`Refusal::OutcomeUnknown`] when the leader was lost and the call is not safe to repeat.
+    /// Every [`ReplicaError`] but `NotLeader`, whose hint is followed here: [`ReplicaError::NoLeader`] within
+    /// [`LEADERLESS_PATIENCE`] when no leader is known, [`ReplicaError::DeadlineExceeded`] when the time is over while a
+    /// leader has the call, [`ReplicaError::OutcomeUnknown`] when the leader was lost and the call is not safe to repeat.
     pub async fn call(&self, call: Call, timeout: Duration) -> ReplyResult {
         self.call_with_retries(RetryState::new(in_their_name(call), timeout)).await
     }
@@ -83,7 +83,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// Every [`Refusal`]; `NotLeader` for a call that only a leader can answer.
+    /// Every [`ReplicaError`]; `NotLeader` for a call that only a leader can answer.
     pub async fn call_here(&self, call: Call, timeout: Duration) -> ReplyResult {
         in_time(Deadline::after(timeout), self.send(self.this, vec![call]).only()).await
     }
@@ -96,7 +96,7 @@ impl Router {
     pub async fn call_local_first(&self, call: Call, timeout: Duration) -> ReplyResult {
         let deadline = Deadline::after(timeout);
         match self.call_here(call.clone(), timeout).await {
-            Err(Refusal::NotLeader { .. }) => {
+            Err(ReplicaError::NotLeader { .. }) => {
                 self.call_with_retries(RetryState::new(call, deadline.left())).await
             }
             reply => reply,
@@ -146,7 +146,7 @@ impl Router {
     /// which members are to be upgraded.
     fn send(&self, leader: NodeId, calls: Vec<Call>) -> Replies {
         let is_unknown = |call: &Call| {
-            call.needed_rules() > Rules::FIRST && call.needed_rules() > self.status.borrow().rules
+            call.needed_rules() > LogVersion::FIRST && call.needed_rules() > self.status.borrow().rules
         };
         match leader == self.this || calls.iter().any(is_unknown) {
             true => self.replica.ask(calls),
@@ -156,7 +156,7 @@ impl Router {
 }
 
 async fn in_time(deadline: Deadline, reply: impl Future<Output = ReplyResult>) -> ReplyResult {
-    deadline.bound(reply).await.unwrap_or(Err(Refusal::DeadlineExceeded))
+    deadline.bound(reply).await.unwrap_or(Err(ReplicaError::DeadlineExceeded))
 }
 
 #[cfg(test)]

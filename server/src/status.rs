@@ -4,10 +4,10 @@
 use std::{collections::HashMap, fmt, time::Duration};
 
 use tollgate_definitions::message::{Invalid, duration};
-use tollgate_limiter::{Rejection, Span, Violation};
+use tollgate_limiter::{CommandError, Nanos, Violation};
 use tollgate_proto::v1;
 use tollgate_replica::{
-    call::{FullQueue, MemberRefusal, Refusal},
+    call::{FullQueue, MemberRefusal, ReplicaError},
     handle::OVERLOADED_RETRY_AFTER,
 };
 use tonic::{Code, Status};
@@ -47,11 +47,11 @@ enum Detail {
     /// The field that does not go with the resource as it is.
     Unfit(Violation),
     /// When to retry.
-    RetryAfter(Span),
+    RetryAfter(Nanos),
     /// The subject of which there is too much.
     Quota(String),
     /// The queue that is full, and when to retry.
-    Queue(String, Span),
+    Queue(String, Nanos),
     /// The name of which there is no resource, if it is not the one that the call is about.
     Missing(String),
 }
@@ -184,7 +184,7 @@ impl Failure {
         self.code
     }
 
-    /// Whether this is [`Refusal::NoLeader`].
+    /// Whether this is [`ReplicaError::NoLeader`].
     pub fn is_no_leader(&self) -> bool {
         self.reason == NO_LEADER
     }
@@ -207,23 +207,25 @@ impl From<Invalid> for Failure {
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
+impl From<ReplicaError> for Failure {
+    fn from(refusal: ReplicaError) -> Failure {
         let failure = |code, reason| Failure::new(code, reason, &refusal);
         match refusal {
             // The router follows `NotLeader` hints itself; if one gets here, no leader was found.
-            Refusal::NotLeader { .. } | Refusal::NoLeader => failure(Code::Unavailable, NO_LEADER),
-            Refusal::Overloaded { retry_after } => {
+            ReplicaError::NotLeader { .. } | ReplicaError::NoLeader => failure(Code::Unavailable, NO_LEADER),
+            ReplicaError::Overloaded { retry_after } => {
                 failure(Code::ResourceExhausted, "OVERLOADED").with(Detail::RetryAfter(retry_after))
             }
-            Refusal::OutcomeUnknown => failure(Code::Unavailable, OUTCOME_UNKNOWN),
-            Refusal::ShuttingDown => failure(Code::Unavailable, "SHUTTING_DOWN"),
-            Refusal::StorageFull => failure(Code::Unavailable, "STORAGE_FULL"),
-            Refusal::NotAllUpgraded { .. } => failure(Code::FailedPrecondition, "NOT_ALL_UPGRADED"),
-            Refusal::DeadlineExceeded | Refusal::NoAnswer => failure(Code::DeadlineExceeded, OUTCOME_UNKNOWN),
-            Refusal::TokenEnded => failure(Code::Unauthenticated, UNAUTHENTICATED),
-            Refusal::NotPermitted { .. } => failure(Code::PermissionDenied, "NOT_PERMITTED"),
-            Refusal::QueueFull { ref queue, retry_after, .. } => {
+            ReplicaError::OutcomeUnknown => failure(Code::Unavailable, OUTCOME_UNKNOWN),
+            ReplicaError::ShuttingDown => failure(Code::Unavailable, "SHUTTING_DOWN"),
+            ReplicaError::StorageFull => failure(Code::Unavailable, "STORAGE_FULL"),
+            ReplicaError::NotAllUpgraded { .. } => failure(Code::FailedPrecondition, "NOT_ALL_UPGRADED"),
+            ReplicaError::DeadlineExceeded | ReplicaError::NoAnswer => {
+                failure(Code::DeadlineExceeded, OUTCOME_UNKNOWN)
+            }
+            ReplicaError::TokenEnded => failure(Code::Unauthenticated, UNAUTHENTICATED),
+            ReplicaError::NotPermitted { .. } => failure(Code::PermissionDenied, "NOT_PERMITTED"),
+            ReplicaError::QueueFull { ref queue, retry_after, .. } => {
                 let subject = match queue {
                     FullQueue::Resource(name) => format!("resource:{name}"),
                     FullQueue::Consumer(name) => format!("consumer:{name}"),
@@ -236,49 +238,49 @@ impl From<Refusal> for Failure {
     }
 }
 
-impl From<Rejection> for Failure {
-    fn from(rejection: Rejection) -> Failure {
+impl From<CommandError> for Failure {
+    fn from(rejection: CommandError) -> Failure {
         let failure = |code, reason| Failure::new(code, reason, &rejection);
         match &rejection {
-            Rejection::ResourceNotFound => failure(Code::NotFound, RESOURCE_NOT_FOUND),
-            Rejection::AlternativeNotFound { resource, .. } => {
+            CommandError::ResourceNotFound => failure(Code::NotFound, RESOURCE_NOT_FOUND),
+            CommandError::AlternativeNotFound { resource, .. } => {
                 failure(Code::NotFound, RESOURCE_NOT_FOUND).with(Detail::Missing(resource.to_string()))
             }
-            Rejection::ResourceExists => failure(Code::AlreadyExists, "RESOURCE_EXISTS"),
-            Rejection::StaleGeneration { .. } => failure(Code::Aborted, "STALE_GENERATION"),
-            Rejection::TooManyResources { .. } => failure(Code::ResourceExhausted, "TOO_MANY_RESOURCES")
+            CommandError::ResourceExists => failure(Code::AlreadyExists, "RESOURCE_EXISTS"),
+            CommandError::StaleGeneration { .. } => failure(Code::Aborted, "STALE_GENERATION"),
+            CommandError::TooManyResources { .. } => failure(Code::ResourceExhausted, "TOO_MANY_RESOURCES")
                 .with(Detail::Quota("resources".to_owned())),
-            Rejection::TooManyScopeValues { limit, .. } => {
+            CommandError::TooManyScopeValues { limit, .. } => {
                 failure(Code::ResourceExhausted, "TOO_MANY_SCOPE_VALUES")
                     .with(Detail::Quota(format!("limit:{limit}")))
             }
-            Rejection::TooManyCoalescedCalls { .. } => {
+            CommandError::TooManyCoalescedCalls { .. } => {
                 failure(Code::ResourceExhausted, "TOO_MANY_COALESCED_CALLS")
                     .with(Detail::Quota("coalesced_calls".to_owned()))
             }
-            Rejection::TooManyLeases { .. } => {
+            CommandError::TooManyLeases { .. } => {
                 failure(Code::ResourceExhausted, "TOO_MANY_LEASES").with(Detail::Quota("leases".to_owned()))
             }
-            Rejection::TooManyCounters { .. } => failure(Code::ResourceExhausted, "TOO_MANY_COUNTERS")
+            CommandError::TooManyCounters { .. } => failure(Code::ResourceExhausted, "TOO_MANY_COUNTERS")
                 .with(Detail::Quota("counters".to_owned())),
-            Rejection::Invalid(violation) => {
+            CommandError::Invalid(violation) => {
                 Failure::new(Code::InvalidArgument, "INVALID_FIELD", clip(&violation.to_string()))
                     .with(Detail::Unfit(violation.clone()))
             }
-            Rejection::RequestIdReused => failure(Code::AlreadyExists, "REQUEST_ID_REUSED"),
-            Rejection::PermitNotFound => failure(Code::NotFound, "PERMIT_NOT_FOUND"),
-            Rejection::PermitEnded => failure(Code::FailedPrecondition, "PERMIT_ENDED"),
-            Rejection::PermitWithoutLease => failure(Code::FailedPrecondition, "PERMIT_WITHOUT_LEASE"),
-            Rejection::TokenExists => failure(Code::AlreadyExists, "TOKEN_EXISTS"),
-            Rejection::TokenNotFound => failure(Code::NotFound, "TOKEN_NOT_FOUND"),
-            Rejection::TooManyTokens { .. } => {
+            CommandError::RequestIdReused => failure(Code::AlreadyExists, "REQUEST_ID_REUSED"),
+            CommandError::PermitNotFound => failure(Code::NotFound, "PERMIT_NOT_FOUND"),
+            CommandError::PermitEnded => failure(Code::FailedPrecondition, "PERMIT_ENDED"),
+            CommandError::PermitWithoutLease => failure(Code::FailedPrecondition, "PERMIT_WITHOUT_LEASE"),
+            CommandError::TokenExists => failure(Code::AlreadyExists, "TOKEN_EXISTS"),
+            CommandError::TokenNotFound => failure(Code::NotFound, "TOKEN_NOT_FOUND"),
+            CommandError::TooManyTokens { .. } => {
                 failure(Code::ResourceExhausted, "TOO_MANY_TOKENS").with(Detail::Quota("tokens".to_owned()))
             }
-            Rejection::TokenQuotaExceeded { of, .. } => {
+            CommandError::TokenQuotaExceeded { of, .. } => {
                 failure(Code::ResourceExhausted, "TOKEN_QUOTA_EXCEEDED")
                     .with(Detail::Quota(format!("token:{of}")))
             }
-            Rejection::KeyDisabled => failure(Code::FailedPrecondition, "KEY_DISABLED"),
+            CommandError::KeyDisabled => failure(Code::FailedPrecondition, "KEY_DISABLED"),
         }
     }
 }
@@ -324,8 +326,8 @@ pub fn code_name(code: Code) -> &'static str {
 }
 
 /// Up to twice as long, never shorter: clients that were refused at the same time must not retry at the same time.
-fn jittered(span: Span) -> Span {
-    span + Span(rand::random_range(0..=span.0))
+fn jittered(span: Nanos) -> Nanos {
+    span + Nanos(rand::random_range(0..=span.0))
 }
 
 fn clip(text: &str) -> String {

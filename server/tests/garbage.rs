@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 use proptest::prelude::*;
 use tollgate_limiter::*;
 use tollgate_replica::{
-    call::{Call, Refusal, Reply},
+    call::{Call, ReplicaError, Reply},
     entry::{Entry, GROUP, encode},
     machine::Machine,
     members::{Member, Members},
@@ -71,41 +71,32 @@ fn damaged(whole: Vec<u8>) -> impl Strategy<Value = Vec<u8>> {
 
 fn resource() -> Resource {
     let limit = |name: &str, scope, kind| Limit {
-        name: LimitName::new(name).expect("a name by the rules"),
         operations: vec![Label::new("search/*").expect("a name by the rules")],
-        dimension: None,
         scope,
         max_scope_values: 10,
-        shadow: false,
-        renamed_from: None,
-        kind,
+        ..Limit::new(LimitName::new(name).expect("a name by the rules"), kind)
     };
-    let second = Span::from_secs(1);
+    let second = Nanos::from_secs(1);
     let slots = Concurrency {
         slots: 3,
         lease_default: second,
         lease_max: second,
         grace: second,
-        counts_after: Span::ZERO,
+        counts_after: Nanos::ZERO,
         quarantine: second,
     };
     let window = SlidingWindow { amount: 9, period: second, resolution: 10 };
     Resource {
-        name: ResourceName::new("vendor/account").expect("a name by the rules"),
-        limits: vec![
-            limit("slots", Scope::Resource, LimitKind::Concurrency(slots)),
-            limit("window", Scope::Consumer, LimitKind::SlidingWindow(window)),
-        ],
         keys: vec![Label::new("key").expect("a name by the rules")],
         dispatch_tolerance: second,
         settle_within: second,
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
+        ..Resource::new(
+            ResourceName::new("vendor/account").expect("a name by the rules"),
+            vec![
+                limit("slots", Scope::Resource, LimitKind::Concurrency(slots)),
+                limit("window", Scope::Consumer, LimitKind::SlidingWindow(window)),
+            ],
+        )
     }
 }
 
@@ -127,7 +118,7 @@ fn entry() -> Entry {
     commands.push(Command::Renew(Renew { permit: PermitId(1), lease: None }));
     let stamp = Stamp { cluster: ClusterTime(7), wall: WallTime(9) };
     Entry {
-        rules: Rules::FIRST,
+        rules: LogVersion::FIRST,
         group_id: GROUP,
         stamp,
         commands,
@@ -159,8 +150,8 @@ proptest! {
     #[test]
     fn a_damaged_entry_is_refused_or_is_another_one(bytes in damaged(encode(&entry()))) {
         // What a node can read, all read alike.
-        if let Ok(entry) = Entry::decode(&bytes, Rules::LATEST) {
-            prop_assert_eq!(Entry::decode(&encode(&entry), Rules::LATEST), Ok(entry));
+        if let Ok(entry) = Entry::decode(&bytes, LogVersion::LATEST) {
+            prop_assert_eq!(Entry::decode(&encode(&entry), LogVersion::LATEST), Ok(entry));
         }
     }
 
@@ -183,11 +174,11 @@ proptest! {
     #[test]
     fn a_damaged_call_between_nodes_is_refused(
         call in damaged(encode(&Call::Command { command: Command::from(request(1)), attempt: 1, wait: None })),
-        refusal in damaged(encode(&Refusal::NotLeader { leader: Some(2) })),
+        refusal in damaged(encode(&ReplicaError::NotLeader { leader: Some(2) })),
     ) {
         let _ = minicbor::decode::<Call>(&call);
         let _ = minicbor::decode::<Reply>(&call);
-        let _ = minicbor::decode::<Refusal>(&refusal);
+        let _ = minicbor::decode::<ReplicaError>(&refusal);
     }
 
     #[test]

@@ -9,9 +9,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tollgate_limiter::{Rules, Span};
+use tollgate_limiter::{LogVersion, Nanos};
 use tollgate_replica::{
-    call::{Call, ClusterView, MemberChange, Query, Refusal, Reply},
+    call::{Call, ClusterView, MemberChange, Query, ReplicaError, Reply},
     clock,
     handle::{PeerEvent, ReplicaHandle, ReplicaInbox, Status, replica_handle},
     members::{Incarnation, Member, Members, NodeId},
@@ -94,7 +94,7 @@ impl Node {
     }
 
     /// What bounds the age of the next beat; failures to connect before it do not matter.
-    async fn next_beat_since(&mut self) -> Option<Span> {
+    async fn next_beat_since(&mut self) -> Option<Nanos> {
         loop {
             if let PeerEvent::Beat { since, .. } = self.next_event().await {
                 return since;
@@ -167,7 +167,7 @@ async fn messages_and_beats_reach_the_other_node() {
         panic!("no beat: {event:?}")
     };
     assert_eq!((from, digest_index, digest, disk_is_low), (1, 7, 0xfeed, true));
-    assert_eq!(rules, Rules::LATEST);
+    assert_eq!(rules, LogVersion::LATEST);
     assert!(wall.0 > 0);
     assert_eq!(two.versions.of(1), one.versions.of(1));
 }
@@ -203,7 +203,7 @@ async fn calls_are_answered_by_the_other_node() {
             let view = ClusterView { term: 9, ..ClusterView::default() };
             let answer = match pending.call {
                 Call::Query(Query::Cluster) => Ok(Reply::Cluster(Box::new(view))),
-                _ => Err(Refusal::StorageFull),
+                _ => Err(ReplicaError::StorageFull),
             };
             // Those of `connected` do not wait any more.
             let _ = pending.caller.send(answer);
@@ -215,11 +215,11 @@ async fn calls_are_answered_by_the_other_node() {
         assert_eq!(view.term, 9);
     }
     let refused = in_time(forward(&one, 2, Call::RemoveMember(3))).await;
-    assert_eq!(refused, Err(Refusal::StorageFull));
+    assert_eq!(refused, Err(ReplicaError::StorageFull));
     // In the name of a client nobody may say what a data directory was born with.
     let forged = Call::RegisterIncarnation { id: 1, incarnation: 0 };
     let refused = in_time(forward(&one, 2, forged)).await;
-    assert_eq!(refused, Err(Refusal::NotLeader { leader: None }));
+    assert_eq!(refused, Err(ReplicaError::NotLeader { leader: None }));
     answer.abort();
 }
 
@@ -253,14 +253,14 @@ async fn open_calls_are_lost_with_the_connection_and_with_the_leader() {
     let deposed = forward(&one, 2, query());
     sleep(Duration::from_millis(50)).await;
     one.inbox.status.send_modify(|status| status.leader = None);
-    assert_eq!(in_time(deposed).await, Err(Refusal::OutcomeUnknown));
+    assert_eq!(in_time(deposed).await, Err(ReplicaError::OutcomeUnknown));
 
     let lost = forward(&one, 2, query());
     two.stop.cancel();
     two.transport.close();
-    assert_eq!(in_time(lost).await, Err(Refusal::OutcomeUnknown));
+    assert_eq!(in_time(lost).await, Err(ReplicaError::OutcomeUnknown));
     in_time(async {
-        while forward(&one, 2, query()).await != Err(Refusal::NotLeader { leader: None }) {
+        while forward(&one, 2, query()).await != Err(ReplicaError::NotLeader { leader: None }) {
             sleep(Duration::from_millis(5)).await;
         }
     })
@@ -385,5 +385,5 @@ async fn the_door_of_a_node_without_a_driver_says_so() {
     let Node { handle, inbox, .. } = Node::start("test", 1, 11).await;
     assert_eq!(*handle.status().borrow(), Status::default());
     drop(inbox);
-    assert_eq!(handle.call(query()).await, Err(Refusal::ShuttingDown));
+    assert_eq!(handle.call(query()).await, Err(ReplicaError::ShuttingDown));
 }

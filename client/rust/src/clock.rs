@@ -10,7 +10,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A moment by two clocks: that of tokio's timers, which stands still while the machine sleeps (and which tests can pause), and one
 /// that counts the sleep. The cluster goes on meanwhile, so the one counts by which more time has passed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct SleepAwareInstant {
     timers: Instant,
     sleep_counted: boot_time::Instant,
     /// So much after both.
@@ -20,14 +20,14 @@ pub(crate) struct Moment {
 /// The end of something that is certain until then.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
-    since: Moment,
+    since: SleepAwareInstant,
     span: Duration,
 }
 
-impl Moment {
-    pub(crate) fn now() -> Moment {
+impl SleepAwareInstant {
+    pub(crate) fn now() -> SleepAwareInstant {
         let (timers, sleep_counted) = (Instant::now(), boot_time::Instant::now());
-        Moment { timers, sleep_counted, later_by: Duration::ZERO }
+        SleepAwareInstant { timers, sleep_counted, later_by: Duration::ZERO }
     }
 
     pub(crate) fn elapsed(self) -> Duration {
@@ -36,8 +36,8 @@ impl Moment {
     }
 
     /// So much later, but not in the future.
-    pub(crate) fn later(self, by: Duration) -> Moment {
-        Moment { later_by: self.later_by + by.min(self.elapsed()), ..self }
+    pub(crate) fn later(self, by: Duration) -> SleepAwareInstant {
+        SleepAwareInstant { later_by: self.later_by + by.min(self.elapsed()), ..self }
     }
 
     /// For timers.
@@ -80,11 +80,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_clock_that_has_counted_more_is_believed() {
         let hour = Duration::from_secs(3_600);
-        let now = Moment::now();
+        let now = SleepAwareInstant::now();
         assert!(now.elapsed() < hour);
         // As after a sleep of the machine: the timers have not moved.
         let Some(sleep_counted) = now.sleep_counted.checked_sub(hour) else { return };
-        let slept = Moment { sleep_counted, ..now };
+        let slept = SleepAwareInstant { sleep_counted, ..now };
         assert!(slept.elapsed() >= hour);
         assert!(slept.lasting(hour).is_over() && !now.lasting(hour).is_over());
         slept.lasting(hour).reached().await;
@@ -96,7 +96,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn nothing_begins_in_the_future() {
         let second = Duration::from_secs(1);
-        let now = Moment::now();
+        let now = SleepAwareInstant::now();
         tokio::time::advance(second * 10).await;
         assert!(now.later(second * 4).elapsed() >= second * 6);
         assert!(now.later(second * 99).elapsed() < second);

@@ -9,7 +9,7 @@ use crate::{
     client::{self, Client},
     duration::from_wire,
     error::Error,
-    transport::attempt::{Repeat, Terms},
+    transport::attempt::{Repeat, RetryBudget},
 };
 
 /// What the cluster understood of a vendor's answer.
@@ -126,7 +126,7 @@ impl Report {
         // Without its permit nobody knows that it is the same, and it would count twice.
         let repeat = if request.permit_id.is_empty() { Repeat::OnlyUnsent } else { Repeat::Freely };
         let answered = client
-            .call(Terms::at_once(deadline, repeat), move |attempt| {
+            .call(RetryBudget::at_once(deadline, repeat), move |attempt| {
                 let request = attempt.request(request.clone());
                 async move { PermitServiceClient::new(attempt.channel).report_feedback(request).await }
             })

@@ -7,7 +7,7 @@ use tollgate_proto::v1::{ReportWorkRequest, permit_service_client::PermitService
 use crate::{
     client::{self, Client},
     error::Error,
-    transport::attempt::{Repeat, Terms},
+    transport::attempt::{Repeat, RetryBudget},
 };
 
 /// How long it is summed: monitoring does not look more often.
@@ -70,7 +70,7 @@ impl WorkReport {
     async fn ask(self) -> Result<(), Error> {
         let WorkReport { client, request, deadline } = self;
         // Twice told is twice counted.
-        let terms = Terms::at_once(deadline, Repeat::OnlyUnsent);
+        let terms = RetryBudget::at_once(deadline, Repeat::OnlyUnsent);
         client
             .call(terms, move |attempt| {
                 let request = attempt.request(request.clone());

@@ -9,12 +9,12 @@ use std::cell::RefCell;
 
 use account::{Account, COMMANDS, Requests};
 use divan::{AllocProfiler, Bencher, counter::ItemsCount};
-use tollgate_limiter::{Command, Limit, Span};
+use tollgate_limiter::{Command, Limit, Nanos};
 
 #[global_allocator]
 static ALLOCATOR: AllocProfiler<mimalloc::MiMalloc> = AllocProfiler::new(mimalloc::MiMalloc);
 
-const REMEMBERED: Span = Span::from_secs(60);
+const REMEMBERED: Nanos = Nanos::from_secs(60);
 /// Resources whose state a snapshot shares.
 const SHARED: usize = 20_000;
 /// As many entries as it takes until a resource remembers as many permits as it may.
@@ -38,7 +38,7 @@ fn main() {
 /// One resource whose permits are not remembered.
 #[divan::bench(args = [1, 4])]
 fn acquire(bencher: Bencher, limits: usize) {
-    let account = Account::new(1, &limits_of(limits), Span::ZERO);
+    let account = Account::new(1, &limits_of(limits), Nanos::ZERO);
     measure(bencher, account, Requests::of(1), UNTIL_STEADY);
 }
 
@@ -59,7 +59,7 @@ fn acquire_with_a_request_id(bencher: Bencher, limits: usize) {
 /// One resource after the other.
 #[divan::bench(args = [1, 100, 10_000, 100_000])]
 fn acquire_of_many_resources(bencher: Bencher, resources: usize) {
-    let account = Account::new(resources, &account::one_limit(), Span::ZERO);
+    let account = Account::new(resources, &account::one_limit(), Nanos::ZERO);
     measure(bencher, account, Requests::of(resources), UNTIL_STEADY);
 }
 

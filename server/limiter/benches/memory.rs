@@ -7,14 +7,14 @@ mod account;
 
 use account::{Account, COMMANDS, Requests};
 use tollgate_limiter::{
-    CoalesceKey, Command, Label, Limit, LimitKind, LimitName, Resource, Scope, SlidingWindow, Span,
+    CoalesceKey, Command, Label, Limit, LimitKind, LimitName, Nanos, Resource, Scope, SlidingWindow,
     TokenBucket,
 };
 
 const PERMITS: usize = 64_000;
 /// Scope values, each of which has its turn once in as many milliseconds.
 const VALUES: usize = 200;
-const MINUTE: Span = Span::from_secs(60);
+const MINUTE: Nanos = Nanos::from_secs(60);
 
 fn main() {
     if !std::env::args().any(|argument| argument == "--bench") {
@@ -24,14 +24,14 @@ fn main() {
         let resources =
             report(&format!("resource, {name}"), 10_000, || Account::new(10_000, &limits, MINUTE));
         encoded(&resources, 10_000);
-        let mut account = Account::new(1, &limits, Span::from_secs(3_600));
+        let mut account = Account::new(1, &limits, Nanos::from_secs(3_600));
         report(&format!("permit that can be settled, {name}"), PERMITS, || {
             account.grant(PERMITS / COMMANDS, &mut Requests::of(1));
         });
         encoded(&account, PERMITS);
     }
     let many: Vec<_> = (0..Resource::MAX_LIMITS).map(limit).collect();
-    let mut account = Account::new(1, &many, Span::from_secs(3_600));
+    let mut account = Account::new(1, &many, Nanos::from_secs(3_600));
     report("permit that can be settled, 32 limits, names of 200 bytes", PERMITS, || {
         let mut requests = Requests::of(1);
         for _ in 0..PERMITS {
@@ -41,17 +41,17 @@ fn main() {
             account.apply(&[Command::from(acquire)]);
         }
     });
-    let mut account = Account::new(1, &account::one_limit(), Span::ZERO);
+    let mut account = Account::new(1, &account::one_limit(), Nanos::ZERO);
     report("request id of 36 bytes", PERMITS, || {
         account.grant(PERMITS / COMMANDS, &mut Requests::of(1).with_ids());
     });
     encoded(&account, PERMITS);
-    let mut account = Account::new(PERMITS / 1_000, &account::slots(), Span::ZERO);
+    let mut account = Account::new(PERMITS / 1_000, &account::slots(), Nanos::ZERO);
     report("permit with a lease and a slot", PERMITS, || {
         account.grant(PERMITS / COMMANDS, &mut Requests::of(PERMITS / 1_000));
     });
     encoded(&account, PERMITS);
-    let mut account = Account::new(PERMITS / 1_000, &account::slots(), Span::ZERO);
+    let mut account = Account::new(PERMITS / 1_000, &account::slots(), Nanos::ZERO);
     report("permit with a lease, a slot and a coalesce key of 36 bytes", PERMITS, || {
         let mut requests = Requests::of(PERMITS / 1_000);
         for number in 0..PERMITS {
@@ -68,7 +68,7 @@ fn main() {
     counters("window of a day, once", account::four_limits()[2].kind.clone(), 36, 1);
     for resolution in [20, 100, 1_000] {
         // One sub-bucket for each time.
-        let period = Span::from_millis(u64::from(resolution) * VALUES as u64);
+        let period = Nanos::from_millis(u64::from(resolution) * VALUES as u64);
         let window = SlidingWindow { amount: 1_000_000, period, resolution };
         let name = format!("sliding window, resolution {resolution}, wholly used");
         counters(&name, LimitKind::SlidingWindow(window), 36, 2 * resolution as usize);
@@ -86,7 +86,7 @@ fn limit(number: usize) -> Limit {
 fn counters(name: &str, kind: LimitKind, length: usize, times: usize) {
     let limit =
         Limit { scope: Scope::Consumer, max_scope_values: 1_000_000, kind, ..account::one_limit().remove(0) };
-    let mut account = Account::new(1, &[limit], Span::ZERO);
+    let mut account = Account::new(1, &[limit], Nanos::ZERO);
     report(&format!("counter: {name}"), VALUES, || {
         let mut requests = Requests::of(1);
         for _ in 0..times {

@@ -22,38 +22,16 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let name = ResourceName::new("salesforce/acme")?;
-//! let burst = TokenBucket { capacity: 5, refill_amount: 1, refill_period: Span::from_secs(1) };
-//! let limit = Limit {
-//!     name: LimitName::new("burst")?,
-//!     operations: vec![],
-//!     dimension: None,
-//!     scope: Scope::Resource,
-//!     max_scope_values: 1,
-//!     shadow: false,
-//!     kind: LimitKind::TokenBucket(burst),
-//!     renamed_from: None,
-//! };
-//! let resource = Resource {
-//!     name: name.clone(),
-//!     limits: vec![limit],
-//!     keys: vec![],
-//!     dispatch_tolerance: Span::ZERO,
-//!     settle_within: Span::from_secs(60),
-//!     description: Description::default(),
-//!     budgets: vec![],
-//!     queueing: Queueing::default(),
-//!     circuit_breaker: None,
-//!     feedback: Box::default(),
-//!     operation_costs: vec![],
-//!     known_operations: Default::default(),
-//! };
+//! let burst = TokenBucket { capacity: 5, refill_amount: 1, refill_period: Nanos::from_secs(1) };
+//! let limit = Limit::new(LimitName::new("burst")?, LimitKind::TokenBucket(burst));
+//! let resource = Resource::new(name.clone(), vec![limit]);
 //! let acquire = Command::from(Acquire { cost: 3, ..Acquire::new(name) });
 //!
-//! let (mut limiter, mut answers) = (Limiter::new(Rules::LATEST), vec![]);
+//! let (mut limiter, mut answers) = (Limiter::new(LogVersion::LATEST), vec![]);
 //! let entry = [Command::from(resource), acquire.clone(), acquire];
 //! limiter.apply(Stamp::default(), &entry, &mut answers);
 //! assert!(matches!(&answers[1], Ok(CommandOutcome::Granted(grant)) if grant.usage[0].available == 2));
-//! assert!(matches!(&answers[2], Ok(CommandOutcome::Denied(denial)) if denial.retry_after == Some(Span::from_secs(1))));
+//! assert!(matches!(&answers[2], Ok(CommandOutcome::Denied(denial)) if denial.retry_after == Some(Nanos::from_secs(1))));
 //! # Ok(())
 //! # }
 //! ```
@@ -64,13 +42,13 @@
 pub mod apply;
 pub mod counter;
 pub mod estimate;
+pub mod log_version;
 pub mod model;
-pub mod rules;
 pub mod seeded_bugs;
 pub mod state;
 
 pub use apply::{
-    Freed, Grouping, Limiter, Line, Obstacle, Passage, ResourceFigures, ResourcesCopy, Signature, Spelling,
+    BlockingKey, Freed, Grouping, Limiter, Line, Obstacle, Passage, ResourceFigures, ResourcesCopy, Spelling,
 };
+pub use log_version::LogVersion;
 pub use model::*;
-pub use rules::Rules;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use divan::{AllocProfiler, Bencher, counter::ItemsCount};
 use tollgate_limiter::{
-    Acquire, CallOutcome, Command, CommandOutcome, Concurrency, Description, Label, Limit, LimitKind,
-    LimitName, Limiter, PermitId, Queueing, Release, RequestId, Resource, ResourceName, Rules, Scope, Span,
+    Acquire, CallOutcome, Command, CommandOutcome, Concurrency, Label, Limit, LimitKind, LimitName, Limiter,
+    LogVersion, Nanos, PermitId, Queueing, Release, RequestId, Resource, ResourceName,
 };
-use tollgate_queue::{Moment, Turn, Waiter, WaitingQueue};
+use tollgate_queue::{QueueTime, Turn, Waiter, WaitingQueue};
 
 #[global_allocator]
 static ALLOCATOR: AllocProfiler = AllocProfiler::system();
@@ -59,7 +59,7 @@ fn park(bencher: Bencher, waiters: usize) {
 struct Leader {
     limiter: Limiter,
     queue: WaitingQueue<u64>,
-    now: Moment,
+    now: QueueTime,
     consumers: usize,
     asked: usize,
     held: Option<PermitId>,
@@ -68,9 +68,9 @@ struct Leader {
 impl Leader {
     fn with(waiters: usize, consumers: usize) -> Leader {
         let mut leader = Leader {
-            limiter: Limiter::new(Rules::LATEST),
+            limiter: Limiter::new(LogVersion::LATEST),
             queue: WaitingQueue::default(),
-            now: Moment::default(),
+            now: QueueTime::default(),
             consumers,
             asked: 0,
             held: None,
@@ -86,8 +86,8 @@ impl Leader {
     }
 
     fn wake_one(&mut self) {
-        self.now.monotonic = self.now.monotonic + Span::from_millis(1);
-        self.now.stamp = self.now.stamp.after(Span::from_millis(1));
+        self.now.monotonic = self.now.monotonic + Nanos::from_millis(1);
+        self.now.stamp = self.now.stamp.after(Nanos::from_millis(1));
         let permit = self.held.take().expect("the slot is always held");
         let (outcome, cost) = (CallOutcome::Ok, None);
         let release = Command::Release(Release {
@@ -112,7 +112,7 @@ impl Leader {
 
     fn cancel_one(&mut self) {
         let acquire = self.request();
-        let waiter = Waiter { acquire, waited_for: Span::ZERO, patience: Span::from_secs(3600), caller: 0 };
+        let waiter = Waiter { acquire, waited_for: Nanos::ZERO, patience: Nanos::from_secs(3600), caller: 0 };
         let id = self.queue.enter(waiter, &self.limiter, self.now).expect("there is room");
         self.wake_nobody();
         self.queue.leave(id).expect("it waits");
@@ -121,8 +121,8 @@ impl Leader {
 
     fn ask(&mut self) {
         let acquire = self.request();
-        let patience = Span::from_secs(24 * 3600);
-        let waiter = Waiter { acquire, waited_for: Span::ZERO, patience, caller: 0 };
+        let patience = Nanos::from_secs(24 * 3600);
+        let waiter = Waiter { acquire, waited_for: Nanos::ZERO, patience, caller: 0 };
         self.queue.enter(waiter, &self.limiter, self.now).expect("there is room");
     }
 
@@ -162,37 +162,25 @@ fn name() -> ResourceName {
 fn resource() -> Resource {
     let slots = Concurrency {
         slots: 1,
-        lease_default: Span::from_secs(600),
-        lease_max: Span::from_secs(600),
-        grace: Span::ZERO,
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        lease_default: Nanos::from_secs(600),
+        lease_max: Nanos::from_secs(600),
+        grace: Nanos::ZERO,
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     };
     Resource {
-        name: name(),
-        limits: vec![Limit {
-            name: LimitName::new("concurrent").expect("a valid name"),
-            operations: vec![],
-            dimension: None,
-            scope: Scope::Resource,
-            max_scope_values: 1,
-            shadow: false,
-            renamed_from: None,
-            kind: LimitKind::Concurrency(slots),
-        }],
-        keys: vec![],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::ZERO,
-        description: Description::default(),
-        budgets: vec![],
+        settle_within: Nanos::ZERO,
         queueing: Queueing {
             max_waiters: 200_000,
             max_waiters_per_consumer: 200_000,
-            ageing: Span::from_secs(3600),
+            ageing: Nanos::from_secs(3600),
         },
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
+        ..Resource::new(
+            name(),
+            vec![Limit::new(
+                LimitName::new("concurrent").expect("a valid name"),
+                LimitKind::Concurrency(slots),
+            )],
+        )
     }
 }

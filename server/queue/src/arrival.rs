@@ -1,8 +1,8 @@
 //! The order of arrival.
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
-use super::{Moment, WaiterId};
+use super::{QueueTime, WaiterId};
 
 /// Order of arrival; of two that arrived together, the one that entered first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,19 +18,19 @@ pub(crate) struct ArrivedAt(pub i64);
 
 impl ArrivedAt {
     /// The moment `waited` before `now`.
-    pub fn before(now: Moment, waited: Span) -> ArrivedAt {
-        let nanos = |span: Span| i64::try_from(span.0).unwrap_or(i64::MAX);
+    pub fn before(now: QueueTime, waited: Nanos) -> ArrivedAt {
+        let nanos = |span: Nanos| i64::try_from(span.0).unwrap_or(i64::MAX);
         ArrivedAt(nanos(now.monotonic) - nanos(waited))
     }
 
     /// When a request entered that had waited for `waited` before it entered.
-    pub fn entered_at(self, waited: Span) -> Span {
-        Span(u64::try_from(self.0.saturating_add_unsigned(waited.0)).unwrap_or(0))
+    pub fn entered_at(self, waited: Nanos) -> Nanos {
+        Nanos(u64::try_from(self.0.saturating_add_unsigned(waited.0)).unwrap_or(0))
     }
 
     /// How long the request has waited by `now`.
-    pub fn waited(self, now: Moment) -> Span {
-        let now = ArrivedAt::before(now, Span::ZERO);
-        Span(u64::try_from(now.0.saturating_sub(self.0)).unwrap_or(0))
+    pub fn waited(self, now: QueueTime) -> Nanos {
+        let now = ArrivedAt::before(now, Nanos::ZERO);
+        Nanos(u64::try_from(now.0.saturating_sub(self.0)).unwrap_or(0))
     }
 }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tollgate_limiter::{Acquire, Label, Line, Priority, ResourceName, Signature, Span};
+use tollgate_limiter::{Acquire, BlockingKey, Label, Line, Nanos, Priority, ResourceName};
 
 use super::arrival::Arrival;
 
@@ -19,7 +19,7 @@ pub(crate) struct FlowId(pub u64);
 pub(crate) struct FlowKey {
     pub priority: Priority,
     pub consumer: Label,
-    pub signature: Signature,
+    pub signature: BlockingKey,
 }
 
 /// One flow. It is never without a member.
@@ -30,7 +30,7 @@ pub(crate) struct Flow {
     /// The line in which its head stands; absent for a new flow that has not been checked yet.
     pub stands: Option<Line>,
     /// Since when its head stands there, by the leader's clock.
-    pub since: Span,
+    pub since: Nanos,
     /// It was its head's turn at one limit when another one blocked it.
     pub lost_turn: bool,
     pub strings: SharedStrings,

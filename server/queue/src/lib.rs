@@ -1,7 +1,7 @@
 //! Tollgate's waiting queue: which of the waiting requests gets the next permit.
 //!
 //! The leader owns one queue. Like the limiter, it is pure and synchronous: it has no clock, I/O, randomness
-//! or async. Time is an argument, the [`Moment`]. The queue is not replicated: a new leader begins with an
+//! or async. Time is an argument, the [`QueueTime`]. The queue is not replicated: a new leader begins with an
 //! empty one, and the requests that waited enter again and state how long they have waited.
 //!
 //! # The rules
@@ -99,7 +99,7 @@ mod properties;
 pub use self::{
     queue::{MAX_WAITERS, WaitingQueue},
     waiter::{
-        Bound, ConsumerWaiting, Full, Moment, PriorityWaiting, Turn, Waiter, WaiterId, Waiting,
+        Bound, ConsumerWaiting, Full, PriorityWaiting, QueueTime, Turn, Waiter, WaiterId, Waiting,
         WaitingByPriority,
     },
 };

@@ -13,10 +13,10 @@ mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::{ClusterTime, Line, Priority, Span};
+use tollgate_limiter::{ClusterTime, Line, Nanos, Priority};
 
 use super::{
-    Moment,
+    QueueTime,
     arrival::{Arrival, ArrivedAt},
     flow::{FlowId, FlowKey},
     line::{Contender, LineQueue, Next},
@@ -36,7 +36,7 @@ pub(crate) struct Lines {
     emptied: BTreeSet<(u64, Line)>,
     times_emptied: u64,
     holder: Option<Holder>,
-    now: Moment,
+    now: QueueTime,
     aged: ArrivedAt,
 }
 
@@ -77,7 +77,7 @@ struct Holder {
 
 impl Lines {
     /// No lines yet. Requests that have waited for `ageing` by `now` have aged.
-    pub fn new(now: Moment, ageing: Span) -> Lines {
+    pub fn new(now: QueueTime, ageing: Nanos) -> Lines {
         Lines {
             lines: BTreeMap::new(),
             agenda: BTreeSet::new(),
@@ -91,11 +91,11 @@ impl Lines {
     }
 
     /// Moves the time on.
-    pub fn set_time(&mut self, now: Moment, ageing: Span) {
+    pub fn set_time(&mut self, now: QueueTime, ageing: Nanos) {
         (self.now, self.aged) = (now, ArrivedAt::before(now, ageing));
     }
 
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> QueueTime {
         self.now
     }
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::{ClusterTime, Freed, Limiter, RequestId, ResourceName, Span, seeded_bug};
+use tollgate_limiter::{ClusterTime, Freed, Limiter, Nanos, RequestId, ResourceName, seeded_bug};
 
 use super::{
-    Bound, Full, Moment, Waiter, WaiterId,
+    Bound, Full, QueueTime, Waiter, WaiterId,
     arrival::{Arrival, ArrivedAt},
     flow::{FlowId, FlowKey},
     resource_queue::ResourceQueue,
@@ -16,7 +16,7 @@ pub const MAX_WAITERS: usize = 200_000;
 
 /// How far wall time may run ahead of cluster time before calendars are checked again. Wall clocks that
 /// differ by less supply the time in turn.
-const WALL_TOLERANCE: Span = Span::from_millis(20);
+const WALL_TOLERANCE: Nanos = Nanos::from_millis(20);
 
 /// The waiters and their order. `C` identifies the caller that gets the answer.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub struct WaitingQueue<C> {
     /// When the next line of each resource is due, because what blocks it frees by itself.
     pub(crate) dues: BTreeSet<(ClusterTime, ResourceName)>,
     /// When patience ends, by the leader's clock.
-    pub(crate) patience: BTreeSet<(Span, WaiterId)>,
+    pub(crate) patience: BTreeSet<(Nanos, WaiterId)>,
     pub(crate) by_request_id: BTreeSet<(RequestId, WaiterId)>,
-    pub(crate) now: Moment,
+    pub(crate) now: QueueTime,
     /// How far wall time was ahead of cluster time when the lines were last woken for it, in nanoseconds.
     wall_ahead: i64,
     /// Something has happened since the last [`take_turns`](Self::take_turns), or that stopped early.
@@ -61,7 +61,7 @@ impl<C> Default for WaitingQueue<C> {
             dues: BTreeSet::new(),
             patience: BTreeSet::new(),
             by_request_id: BTreeSet::new(),
-            now: Moment::default(),
+            now: QueueTime::default(),
             wall_ahead: 0,
             needs_turn: false,
             last_served: None,
@@ -93,7 +93,7 @@ impl<C> WaitingQueue<C> {
         &mut self,
         mut waiter: Waiter<C>,
         limiter: &Limiter,
-        now: Moment,
+        now: QueueTime,
     ) -> Result<WaiterId, Full<C>> {
         self.now = now;
         if let Err(bound) = self.check_bounds(&waiter, limiter) {
@@ -140,7 +140,7 @@ impl<C> WaitingQueue<C> {
     /// Sets the time. Call it often, because neither scale of the stamp always follows the monotonic clock:
     /// after an outage, cluster time makes up for it all at once when the leader has found out how long it
     /// lasted; and wall clocks are corrected. What was due later may then be due already.
-    pub fn set_now(&mut self, now: Moment) {
+    pub fn set_now(&mut self, now: QueueTime) {
         self.now = now;
         let cluster = i64::try_from(now.stamp.cluster.0).unwrap_or(i64::MAX);
         let ahead = now.stamp.wall.0.saturating_sub(cluster);
@@ -156,11 +156,11 @@ impl<C> WaitingQueue<C> {
 
     /// When to call [`take_turns`](Self::take_turns) at the latest, if no other event requires it before:
     /// when the next capacity is known to return, or when the next waiter's patience ends.
-    pub fn next_wake(&self) -> Option<Span> {
+    pub fn next_wake(&self) -> Option<Nanos> {
         if self.needs_turn {
             return Some(self.now.monotonic);
         }
-        let Moment { monotonic, stamp } = self.now;
+        let QueueTime { monotonic, stamp } = self.now;
         let due = self.dues.first().map(|(due, _)| monotonic + due.since(stamp.cluster));
         let patience = self.patience.first().map(|(end, _)| *end);
         due.into_iter().chain(patience).min()

@@ -10,12 +10,12 @@ use std::{
 };
 
 use tollgate_limiter::{
-    Acquire, CallScope, ClusterTime, Grouping, Label, Line, Obstacle, Passage, Priority, Span, seeded_bug,
+    Acquire, CallScope, ClusterTime, Grouping, Label, Line, Nanos, Obstacle, Passage, Priority, seeded_bug,
 };
 
 use self::calls::Calls;
 use super::{
-    Moment, WaiterId,
+    QueueTime, WaiterId,
     arrival::Arrival,
     flow::{Flow, FlowId, FlowKey, SharedStrings},
     line::{Contender, Next},
@@ -27,12 +27,12 @@ use super::{
 /// this time, or within the time that the waiter has stood in the first line. Where two limits block it in
 /// turn, it does so at the second limit at the latest; and no limit stays idle for its sake for longer than
 /// it has waited for that limit.
-const KEEP_PLACES_WITHIN: Span = Span::from_secs(1);
+const KEEP_PLACES_WITHIN: Nanos = Nanos::from_secs(1);
 
 /// How soon to check a waiter again that gave way, where time alone may let it pass the others and no event
 /// announces that: it takes any key, and which key it would get may change as keys refill; or permits are
 /// rationed, which ends when the vendor's pace does.
-pub(crate) const RECHECK_AFTER: Span = Span::from_millis(100);
+pub(crate) const RECHECK_AFTER: Nanos = Nanos::from_millis(100);
 
 /// The waiters of one resource.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct Candidate {
 }
 
 impl ResourceQueue {
-    pub fn new(grouping: Grouping, now: Moment, ageing: Span) -> ResourceQueue {
+    pub fn new(grouping: Grouping, now: QueueTime, ageing: Nanos) -> ResourceQueue {
         ResourceQueue {
             grouping,
             counts: WaiterCounts::default(),
@@ -84,7 +84,7 @@ impl ResourceQueue {
         self.lines.has_tasks() || !self.impatient.is_empty()
     }
 
-    pub fn set_time(&mut self, now: Moment, ageing: Span) {
+    pub fn set_time(&mut self, now: QueueTime, ageing: Nanos) {
         self.lines.set_time(now, ageing);
     }
 
@@ -99,7 +99,12 @@ impl ResourceQueue {
     }
 
     /// Drops all flows and lines. Returns the waiters by arrival, each with the flow that it was in.
-    pub fn start_over(&mut self, grouping: Grouping, now: Moment, ageing: Span) -> Vec<(FlowId, Arrival)> {
+    pub fn start_over(
+        &mut self,
+        grouping: Grouping,
+        now: QueueTime,
+        ageing: Nanos,
+    ) -> Vec<(FlowId, Arrival)> {
         let flows = std::mem::take(&mut self.flows).into_iter();
         let members = flows.flat_map(|(id, flow)| flow.members.into_iter().map(move |arrival| (id, arrival)));
         let mut members: Vec<_> = members.collect();
@@ -137,8 +142,10 @@ impl ResourceQueue {
         self.calls.add(&key, fresh);
         self.by_key.insert(key.clone(), fresh);
         let members = [arrival].into();
-        self.flows
-            .insert(fresh, Flow { key, members, stands: None, since: Span::ZERO, lost_turn: false, strings });
+        self.flows.insert(
+            fresh,
+            Flow { key, members, stands: None, since: Nanos::ZERO, lost_turn: false, strings },
+        );
         fresh
     }
 
@@ -176,7 +183,7 @@ impl ResourceQueue {
         let Obstacle { line, frees_in } = obstacle;
         let now = self.lines.now().monotonic;
         let since = self.flows.get(&candidate.flow).map_or(now, |flow| flow.since);
-        let stood = Span(now.0.saturating_sub(since.0));
+        let stood = Nanos(now.0.saturating_sub(since.0));
         let is_soon = frees_in.is_some_and(|span| span <= KEEP_PLACES_WITHIN.max(stood));
         let lost_turn = self.flows.get(&candidate.flow).is_some_and(|flow| flow.lost_turn);
         let may_keep_places = is_soon && candidate.may_keep_places(lost_turn);
@@ -209,7 +216,7 @@ impl ResourceQueue {
     }
 
     /// The candidate has to wait behind others that stand in the line. Its passages are those of so long ago.
-    pub fn give_way(&mut self, candidate: &Candidate, line: &Line, passages: &[Passage], ago: Span) {
+    pub fn give_way(&mut self, candidate: &Candidate, line: &Line, passages: &[Passage], ago: Nanos) {
         let due = self.lines.due_in(line);
         let soon = Some(due.map_or(RECHECK_AFTER, |due| due.min(RECHECK_AFTER)));
         let (line, due) = match candidate.any_key_instead_of(line, passages) {
@@ -246,12 +253,12 @@ impl ResourceQueue {
     }
 
     /// The line in which the flow stands, and how long until that line is due.
-    pub fn line_of(&self, id: FlowId) -> (Option<&Line>, Option<Span>) {
+    pub fn line_of(&self, id: FlowId) -> (Option<&Line>, Option<Nanos>) {
         let line = self.flows.get(&id).and_then(|flow| flow.stands.as_ref());
         (line, line.and_then(|line| self.lines.due_in(line)))
     }
 
-    fn stand(&mut self, candidate: &Candidate, line: &Line, frees_in: Option<Span>) {
+    fn stand(&mut self, candidate: &Candidate, line: &Line, frees_in: Option<Nanos>) {
         let Some(flow) = self.flows.get_mut(&candidate.flow) else { return };
         let was_held = self.lines.is_held_among_equals();
         if candidate.from.as_ref() != Some(line) {
@@ -347,7 +354,7 @@ impl Candidate {
 /// have precedence; and how long until its reserve covers it, so that it needs none of the shared part. In
 /// the shared line it would miss capacity that is reserved for it. It loses nothing by that: if it is granted
 /// from the shared part after all, its place there is that of a request that waited in the shared line.
-fn own_share_instead_of<'a>(line: &Line, passages: &'a [Passage]) -> Option<(&'a Line, Span)> {
+fn own_share_instead_of<'a>(line: &Line, passages: &'a [Passage]) -> Option<(&'a Line, Nanos)> {
     let blocked = passages.iter().find(|passage| passage.line == *line)?;
     let Line::Limit { limit, scope_value, budget: None } = line else { return None };
     let is_own = |other: &&Line| match other {

@@ -8,10 +8,10 @@
 mod catch_up;
 
 use tollgate_limiter::{
-    CommandOutcome, CommandResult, Denial, DenialReason, Limiter, Line, Passage, ResourceName, Span,
+    CommandOutcome, CommandResult, Denial, DenialReason, Limiter, Line, Nanos, Passage, ResourceName,
 };
 
-use super::{Moment, Turn, WaiterId, WaitingQueue, queue::Parked, resource_queue::Candidate};
+use super::{QueueTime, Turn, WaiterId, WaitingQueue, queue::Parked, resource_queue::Candidate};
 
 /// Candidates checked in one call, beside those that are proposed. In between, the leader's loop handles
 /// other events.
@@ -21,14 +21,14 @@ const CHECKS_MAX: usize = 256;
 const ENDED_MAX: usize = 1_024;
 
 /// The least `retry_after` of a denial for which only other waiters are the reason.
-const RETRY_AFTER_MIN: Span = Span::from_millis(1);
+const RETRY_AFTER_MIN: Nanos = Nanos::from_millis(1);
 
 /// The state of one call of [`WaitingQueue::take_turns`].
 struct Round<'a, C> {
     limiter: &'a Limiter,
-    now: Moment,
+    now: QueueTime,
     /// As of when the resource grants: `now`, unless it catches up.
-    at: Moment,
+    at: QueueTime,
     proposals_left: usize,
     checks_left: usize,
     turns: Vec<Turn<C>>,
@@ -42,7 +42,7 @@ impl<C> WaitingQueue<C> {
     pub fn take_turns(
         &mut self,
         limiter: &Limiter,
-        now: Moment,
+        now: QueueTime,
         may_propose: &dyn Fn(&ResourceName) -> bool,
         ahead: &dyn Fn(&ResourceName) -> Option<Limiter>,
         max: usize,
@@ -150,7 +150,7 @@ impl<C> WaitingQueue<C> {
                     && round.checks_left > 0
                 {
                     // Its turn came meanwhile.
-                    round.at = round.at.after(frees_in.max(Span(1)));
+                    round.at = round.at.after(frees_in.max(Nanos(1)));
                     return self.check_candidate(resource, candidate, rehearsal, round);
                 }
                 obstacle.frees_in = obstacle.frees_in.map(|frees_in| frees_in.saturating_sub(behind));
@@ -289,12 +289,12 @@ impl<C> WaitingQueue<C> {
 }
 
 impl<'a, C> Round<'a, C> {
-    fn new(limiter: &'a Limiter, now: Moment, proposals_left: usize) -> Round<'a, C> {
+    fn new(limiter: &'a Limiter, now: QueueTime, proposals_left: usize) -> Round<'a, C> {
         Round { limiter, now, at: now, proposals_left, checks_left: CHECKS_MAX, turns: Vec::new() }
     }
 
     /// Goes on to that moment of the leader's clock, unless it has passed already.
-    fn catch_up_to(&mut self, monotonic: Span) {
+    fn catch_up_to(&mut self, monotonic: Nanos) {
         self.at = self.at.after(monotonic.saturating_sub(self.at.monotonic));
     }
 
@@ -310,7 +310,7 @@ impl<C> Parked<C> {
     }
 }
 
-fn others_wait(line: Option<&Line>, due_in: Option<Span>) -> Denial {
+fn others_wait(line: Option<&Line>, due_in: Option<Nanos>) -> Denial {
     let limit = line.and_then(|line| match line {
         Line::Limit { limit, .. } => Some(limit.clone()),
         Line::Gate { .. } | Line::Ration { .. } | Line::Call { .. } => None,

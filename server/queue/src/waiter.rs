@@ -2,29 +2,29 @@
 
 use std::sync::Arc;
 
-use tollgate_limiter::{Acquire, CommandResult, Label, ResourceName, Span, Stamp, WallTime};
+use tollgate_limiter::{Acquire, CommandResult, Label, Nanos, ResourceName, Stamp, WallTime};
 
 /// The same moment on two scales. Patience and arrival are measured by the leader's own clock, which runs on
 /// when cluster time stands still; capacity is measured by cluster time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Moment {
+pub struct QueueTime {
     /// Since any fixed moment; never goes backwards.
-    pub monotonic: Span,
+    pub monotonic: Nanos,
     /// As an entry would be stamped now.
     pub stamp: Stamp,
 }
 
-impl Moment {
+impl QueueTime {
     /// The moment `span` later, on both scales.
-    pub fn after(self, span: Span) -> Moment {
-        Moment { monotonic: self.monotonic + span, stamp: self.stamp.after(span) }
+    pub fn after(self, span: Nanos) -> QueueTime {
+        QueueTime { monotonic: self.monotonic + span, stamp: self.stamp.after(span) }
     }
 
     /// The moment `span` earlier, on both scales.
-    pub fn before(self, span: Span) -> Moment {
+    pub fn before(self, span: Nanos) -> QueueTime {
         let Stamp { cluster, wall } = self.stamp;
         let stamp = Stamp { cluster: cluster - span, wall: WallTime(wall.0.saturating_sub_unsigned(span.0)) };
-        Moment { monotonic: self.monotonic.saturating_sub(span), stamp }
+        QueueTime { monotonic: self.monotonic.saturating_sub(span), stamp }
     }
 }
 
@@ -39,10 +39,10 @@ pub struct Waiter<C> {
     pub acquire: Arc<Acquire>,
     /// How long it had waited before it entered. It gets the place of a request that has waited here for that
     /// long.
-    pub waited_for: Span,
+    pub waited_for: Nanos,
     /// How long it waits after its entry, at most. Zero: it takes part in the next turn of its resource, and
     /// is answered then.
-    pub patience: Span,
+    pub patience: Nanos,
     /// The caller that gets the answer.
     pub caller: C,
 }
@@ -59,10 +59,10 @@ pub enum Turn<C> {
         /// 0 is the request's own resource, then its alternatives.
         alternative: u32,
         /// As of when it is granted: now, or when its turn came ([`WaitingQueue::catch_up`](super::WaitingQueue::catch_up)).
-        at: Moment,
+        at: QueueTime,
         /// How long it has waited by then, the time before it entered included. If it enters again with this time, it
         /// keeps its place.
-        waited: Span,
+        waited: Nanos,
     },
     /// The wait is over without a permit.
     Done {
@@ -71,7 +71,7 @@ pub enum Turn<C> {
         /// A denial, or why the request cannot be granted any more.
         answer: CommandResult,
         /// How long it has waited, the time before it entered included.
-        waited: Span,
+        waited: Nanos,
     },
 }
 
@@ -128,7 +128,7 @@ pub struct ConsumerWaiting {
     /// Of low priority.
     pub low: u64,
     /// How long the oldest has waited.
-    pub oldest: Span,
+    pub oldest: Nanos,
 }
 
 /// The waiters of a resource of low, medium and high priority.
@@ -140,5 +140,5 @@ pub struct PriorityWaiting {
     /// How many.
     pub requests: u64,
     /// How long the oldest has waited.
-    pub oldest: Span,
+    pub oldest: Nanos,
 }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Label, Priority, ResourceName, Span};
+use tollgate_limiter::{Label, Nanos, Priority, ResourceName};
 
-use super::{ConsumerWaiting, Moment, Waiting, WaitingByPriority, WaitingQueue};
+use super::{ConsumerWaiting, QueueTime, Waiting, WaitingByPriority, WaitingQueue};
 
 impl<C> WaitingQueue<C> {
     /// Counts of the waiters of a resource, without those that have no patience. Takes time in proportion to
     /// the flows: it is meant for people, not for decisions.
-    pub fn figures(&self, resource: &ResourceName, now: Moment) -> Waiting {
+    pub fn figures(&self, resource: &ResourceName, now: QueueTime) -> Waiting {
         let Some(resource_queue) = self.resource_queues.get(resource) else { return Waiting::default() };
-        let mut oldest: BTreeMap<_, Span> = BTreeMap::new();
+        let mut oldest: BTreeMap<_, Nanos> = BTreeMap::new();
         for (key, head) in resource_queue.heads() {
             let waited = oldest.entry(&key.consumer).or_default();
             *waited = head.at.waited(now).max(*waited);
@@ -28,7 +28,7 @@ impl<C> WaitingQueue<C> {
 
     /// The waiters of each resource that has any, by resource name, without those that have no patience. Takes time in proportion
     /// to the flows, too.
-    pub fn by_priority(&self, now: Moment) -> impl Iterator<Item = (&ResourceName, WaitingByPriority)> {
+    pub fn by_priority(&self, now: QueueTime) -> impl Iterator<Item = (&ResourceName, WaitingByPriority)> {
         self.resource_queues.iter().map(move |(resource, resource_queue)| {
             let mut waiting = WaitingByPriority::default();
             for (_, ByPriority { high, medium, low }) in resource_queue.counts.consumers() {

@@ -5,7 +5,7 @@ use std::{fs::File, io::Write, os::unix::fs::FileExt, path::Path, sync::Arc};
 
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_replica::{
     clock,
     storage::{
@@ -81,7 +81,7 @@ fn compare(case: &str, dir: &Dir, engine: &mut impl LogStore, log: &mut u64) {
             let batch = batch(*log);
             timed(|| engine.write(&[batch]).expect("the disk takes it"))
         }));
-        let [written, plain] = [written, plain].map(|Span(nanos)| nanos as f64 / 1e3);
+        let [written, plain] = [written, plain].map(|Nanos(nanos)| nanos as f64 / 1e3);
         quotients.push(written / plain);
         logs.push(written);
         plains.push(plain);
@@ -109,7 +109,7 @@ fn batch(index: u64) -> WriteBatch {
 }
 
 /// The median of as many writes into a file of its own, whose blocks are there already.
-fn plain(dir: &Path) -> Span {
+fn plain(dir: &Path) -> Nanos {
     let mut file = File::create(dir.join("plain")).expect("a new file");
     file.write_all(&vec![0; PLAIN_BYTES]).and_then(|()| file.sync_all()).expect("the disk takes it");
     let mut at = 0;
@@ -122,13 +122,13 @@ fn plain(dir: &Path) -> Span {
     }))
 }
 
-fn timed(work: impl FnOnce()) -> Span {
+fn timed(work: impl FnOnce()) -> Nanos {
     let began = clock::monotonic();
     work();
     clock::monotonic().saturating_sub(began)
 }
 
-fn median(times: impl Iterator<Item = Span>) -> Span {
+fn median(times: impl Iterator<Item = Nanos>) -> Nanos {
     let mut times: Vec<_> = times.collect();
     times.sort_unstable();
     times[times.len() / 2]

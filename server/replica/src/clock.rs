@@ -7,13 +7,13 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use tollgate_limiter::{Span, WallTime};
+use tollgate_limiter::{Nanos, WallTime};
 
 /// The readings of this node's clocks at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
     /// Monotonic time since this process first read the clock: no jump of the wall clock changes it.
-    pub monotonic: Span,
+    pub monotonic: Nanos,
     /// The wall clock, as it is; it may jump.
     pub wall: WallTime,
 }
@@ -24,9 +24,9 @@ pub fn read() -> ClockReading {
 }
 
 /// Monotonic time since this process first read the clock.
-pub fn monotonic() -> Span {
+pub fn monotonic() -> Nanos {
     static START: OnceLock<Instant> = OnceLock::new();
-    Span(u64::try_from(START.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX))
+    Nanos(u64::try_from(START.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// The wall clock; before 1970 it reads 0.
@@ -36,7 +36,7 @@ pub fn wall() -> WallTime {
 }
 
 /// Sleeps until [`monotonic`] reaches this moment; not at all if it has already.
-pub async fn sleep_until(moment: Span) {
+pub async fn sleep_until(moment: Nanos) {
     tokio::time::sleep(Duration::from_nanos(moment.saturating_sub(monotonic()).0)).await;
 }
 

@@ -23,7 +23,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Span, Stamp, WallTime, seeded_bug};
+use tollgate_limiter::{Nanos, Stamp, WallTime, seeded_bug};
 
 use crate::clock::ClockReading;
 
@@ -33,7 +33,7 @@ use super::members::NodeId;
 const DRIFT_PPM_MAX: u64 = 500;
 
 /// A reading of a wall clock that is older than this is not counted.
-pub const WALL_FRESH: Span = Span::from_secs(3);
+pub const WALL_FRESH: Nanos = Nanos::from_secs(3);
 
 /// Cluster time as one node knows it.
 #[derive(Clone, Debug)]
@@ -47,17 +47,17 @@ pub struct ClusterClock {
 #[derive(Clone, Copy, Debug)]
 struct Anchor {
     stamp: Stamp,
-    monotonic: Span,
+    monotonic: Nanos,
     /// The term of the leader whose time this is; `None` if that is not known.
     term: Option<u64>,
 }
 
 impl Anchor {
     /// The least that the clock of that leader shows when this node's clock shows `monotonic`.
-    fn at_least(self, monotonic: Span) -> Stamp {
+    fn at_least(self, monotonic: Nanos) -> Stamp {
         let elapsed = monotonic.saturating_sub(self.monotonic);
         let drifted = elapsed.0.div_ceil(1_000_000) * 2 * DRIFT_PPM_MAX;
-        self.stamp.after(elapsed.saturating_sub(Span(drifted)))
+        self.stamp.after(elapsed.saturating_sub(Nanos(drifted)))
     }
 }
 
@@ -75,7 +75,7 @@ struct PeerClock {
 #[derive(Clone, Copy, Debug)]
 struct WallReading {
     wall: WallTime,
-    at: Span,
+    at: Nanos,
 }
 
 /// The stamp of an entry that is being applied, or of a snapshot.
@@ -86,7 +86,7 @@ pub struct Stamped {
     /// The term of the leader that stamped it; `None` for a snapshot, which does not contain it.
     pub term: Option<u64>,
     /// It was stamped before this moment of this node's monotonic clock.
-    pub before: Span,
+    pub before: Nanos,
     /// Whether the present leader has stamped it: that leader is alive, and its clock runs.
     pub is_present: bool,
 }
@@ -98,7 +98,7 @@ impl ClusterClock {
     }
 
     /// Records a peer's wall clock. The peer read it after this node's monotonic clock showed `since`, if that is known.
-    pub fn record_peer(&mut self, from: NodeId, wall: WallTime, since: Option<Span>, now: ClockReading) {
+    pub fn record_peer(&mut self, from: NodeId, wall: WallTime, since: Option<Nanos>, now: ClockReading) {
         let before = self.peers.get(&from).and_then(|peer| peer.at_most);
         let reading = since.map(|at| WallReading { wall, at });
         let at_most = before.into_iter().chain(reading).max_by_key(|reading| reading.at);
@@ -137,7 +137,7 @@ impl ClusterClock {
         if self.anchor.is_none() {
             let lower = self.lower_median(voters, now)?;
             let is_newborn = state == Stamp::default();
-            let outage = if is_newborn { Span::ZERO } else { wall_between(wall_at_most, lower) };
+            let outage = if is_newborn { Nanos::ZERO } else { wall_between(wall_at_most, lower) };
             let stamp = Stamp { cluster: state.cluster + outage, wall: lower.max(state.wall) };
             self.anchor = Some(Anchor { stamp, monotonic: now.monotonic, term: None });
         }
@@ -147,7 +147,7 @@ impl ClusterClock {
     /// The present, never before `state`.
     pub fn stamp(&self, state: Stamp, voters: &[NodeId], now: ClockReading) -> Stamp {
         let Some(anchor) = self.anchor else { return state };
-        let elapsed = Span(now.monotonic.0.saturating_sub(anchor.monotonic.0));
+        let elapsed = Nanos(now.monotonic.0.saturating_sub(anchor.monotonic.0));
         let elapsed = match seeded_bug!("wall-clock-stamps") {
             true => wall_between(anchor.stamp.wall, now.wall),
             false => elapsed,
@@ -200,8 +200,8 @@ impl ClusterClock {
 }
 
 /// From `earlier` to `later`; zero if it is the other way round.
-fn wall_between(earlier: WallTime, later: WallTime) -> Span {
-    Span(u64::try_from(later.0.saturating_sub(earlier.0)).unwrap_or(0))
+fn wall_between(earlier: WallTime, later: WallTime) -> Nanos {
+    Nanos(u64::try_from(later.0.saturating_sub(earlier.0)).unwrap_or(0))
 }
 
 #[cfg(test)]

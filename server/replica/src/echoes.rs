@@ -8,22 +8,22 @@
 use std::collections::BTreeMap;
 
 use super::members::NodeId;
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 /// A reading of the monotonic clock of one process. Other processes can only echo it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub struct ClockEcho {
     /// Which process: its clock begins anew with each start.
     pub process: u64,
     /// What its clock showed.
-    pub monotonic: Span,
+    pub monotonic: Nanos,
 }
 
 /// The last moment that this process received from each peer.
 #[derive(Clone, Debug)]
 pub struct Echoes {
     process: u64,
-    received: BTreeMap<NodeId, Moment>,
+    received: BTreeMap<NodeId, ClockEcho>,
 }
 
 impl Echoes {
@@ -38,18 +38,23 @@ impl Echoes {
     }
 
     /// The present moment, to be sent to all peers.
-    pub fn moment(&self, monotonic: Span) -> Moment {
-        Moment { process: self.process, monotonic }
+    pub fn moment(&self, monotonic: Nanos) -> ClockEcho {
+        ClockEcho { process: self.process, monotonic }
     }
 
     /// The moment to be echoed to a peer.
-    pub fn of(&self, peer: NodeId) -> Option<Moment> {
+    pub fn of(&self, peer: NodeId) -> Option<ClockEcho> {
         self.received.get(&peer).copied()
     }
 
     /// Records the moment in a peer's message. `echoed` is the moment that the peer echoes, if it has received any. Returns a
     /// reading of this process's clock from before the message was sent, if one is known.
-    pub fn hear(&mut self, peer: NodeId, sent: Option<Moment>, echoed: Option<Moment>) -> Option<Span> {
+    pub fn hear(
+        &mut self,
+        peer: NodeId,
+        sent: Option<ClockEcho>,
+        echoed: Option<ClockEcho>,
+    ) -> Option<Nanos> {
         if let Some(sent) = sent {
             self.received.insert(peer, sent);
         }
@@ -64,16 +69,16 @@ mod tests {
     #[test]
     fn an_echo_bounds_the_age_of_a_message() {
         let (mut one, mut two) = (Echoes::new(1), Echoes::new(2));
-        let first = one.moment(Span::from_secs(5));
+        let first = one.moment(Nanos::from_secs(5));
         assert_eq!(two.hear(1, Some(first), one.of(2)), None);
-        let second = two.moment(Span::from_secs(70));
-        assert_eq!(one.hear(2, Some(second), two.of(1)), Some(Span::from_secs(5)));
+        let second = two.moment(Nanos::from_secs(70));
+        assert_eq!(one.hear(2, Some(second), two.of(1)), Some(Nanos::from_secs(5)));
     }
 
     #[test]
     fn an_echo_for_the_previous_process_is_ignored() {
         let mut two = Echoes::new(2);
-        two.hear(1, Some(Echoes::new(1).moment(Span::from_secs(5))), None);
+        two.hear(1, Some(Echoes::new(1).moment(Nanos::from_secs(5))), None);
         let mut restarted = Echoes::new(3);
         assert_eq!(restarted.hear(2, None, two.of(1)), None);
     }

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
-use tollgate_limiter::{Command, ResourceName, Rules, Stamp, WallTime};
+use tollgate_limiter::{Command, LogVersion, ResourceName, Stamp, WallTime};
 
 use super::members::{Incarnation, Member, NodeId};
 
@@ -25,9 +25,9 @@ pub struct Registration {
     /// The incarnation of its data directory.
     #[n(1)]
     pub incarnation: Incarnation,
-    /// The highest rules that it knows. Recorded since [`Rules::OF_MEMBERS_ARE_RECORDED`].
+    /// The highest rules that it knows. Recorded since [`LogVersion::OF_MEMBERS_ARE_RECORDED`].
     #[n(2)]
-    pub rules: Option<Rules>,
+    pub rules: Option<LogVersion>,
 }
 
 /// How many requests wait for a resource, at the leader.
@@ -47,7 +47,7 @@ pub struct Entry {
     /// By which it is applied. They never fall in a log. Version 0.1.0 called this the version of the entry, and stops at any but 1:
     /// it cannot know what the other nodes do with such an entry.
     #[n(0)]
-    pub rules: Rules,
+    pub rules: LogVersion,
     /// [`GROUP`].
     #[n(1)]
     pub group_id: u64,
@@ -63,14 +63,14 @@ pub struct Entry {
     /// An upper bound of what the wall clocks showed at the stamp: see [`super::cluster_time`].
     #[n(5)]
     pub wall_at_most: WallTime,
-    /// The longest queues, told now and then for the history. Known since [`Rules::HISTORY`].
+    /// The longest queues, told now and then for the history. Known since [`LogVersion::HISTORY`].
     #[cbor(n(6), default, skip_if = "Vec::is_empty")]
     pub queues: Vec<QueueLength>,
 }
 
 impl Entry {
     /// Reads an entry on a node that knows rules up to `known`. The error is a reason for people.
-    pub fn decode(bytes: &[u8], known: Rules) -> Result<Entry, String> {
+    pub fn decode(bytes: &[u8], known: LogVersion) -> Result<Entry, String> {
         // The rules first: with newer ones it may have another shape.
         check_rules(rules_of(bytes)?, known)?;
         minicbor::decode(bytes).map_err(|e| e.to_string())
@@ -78,13 +78,13 @@ impl Entry {
 }
 
 /// The rules that an encoded entry names.
-pub fn rules_of(bytes: &[u8]) -> Result<Rules, String> {
+pub fn rules_of(bytes: &[u8]) -> Result<LogVersion, String> {
     let mut head = Decoder::new(bytes);
     head.array().and_then(|_| head.decode()).map_err(|e| e.to_string())
 }
 
 /// Whether a node that knows rules up to `known` can apply what follows these.
-pub fn check_rules(rules: Rules, known: Rules) -> Result<(), String> {
+pub fn check_rules(rules: LogVersion, known: LogVersion) -> Result<(), String> {
     match rules <= known {
         true => Ok(()),
         false => Err(format!("it follows rules {rules}, and this node knows those up to {known}")),
@@ -162,7 +162,7 @@ impl EntryBuilder {
     /// The entry, and its bytes for the log: the leader need not decode them again to apply the entry.
     pub fn finish(
         self,
-        rules: Rules,
+        rules: LogVersion,
         stamp: Stamp,
         registrations: Vec<Registration>,
         wall_at_most: WallTime,
@@ -237,7 +237,7 @@ mod tests {
             (0..300).map(|id| Command::Renew(Renew { permit: PermitId(id), lease: None })).collect();
         let registrations = vec![Registration { id: 3, incarnation: u64::MAX, rules: None }];
         let stamp = Stamp { cluster: ClusterTime(7), wall: WallTime(-9) };
-        let (rules, wall_at_most) = (Rules::FIRST, WallTime(5));
+        let (rules, wall_at_most) = (LogVersion::FIRST, WallTime(5));
         for queues in [vec![], vec![QueueLength { resource: ResourceName::new("acme").unwrap(), waiting: 3 }]]
         {
             let mut builder = EntryBuilder::with_room(1);
@@ -279,20 +279,20 @@ mod tests {
         ];
         let mut builder = EntryBuilder::with_room(1);
         commands.iter().cloned().for_each(|command| builder.push(command));
-        let (entry, bytes) = builder.finish(Rules::FIRST, Stamp::default(), Vec::new(), WallTime(0));
+        let (entry, bytes) = builder.finish(LogVersion::FIRST, Stamp::default(), Vec::new(), WallTime(0));
         assert_eq!(bytes, minicbor::to_vec(&entry).unwrap());
-        let decoded = Entry::decode(&bytes, Rules::FIRST).unwrap();
+        let decoded = Entry::decode(&bytes, LogVersion::FIRST).unwrap();
         assert_eq!(decoded.commands, commands);
         let is_held_with_the_last = decoded.commands.windows(2).map(|pair| is_shared(&pair[0], &pair[1]));
         assert!(is_held_with_the_last.eq([true, false, true, false, false, false, false]));
         for end in 0..bytes.len() {
-            assert!(Entry::decode(&bytes[..end], Rules::FIRST).is_err(), "cut off at {end}");
+            assert!(Entry::decode(&bytes[..end], LogVersion::FIRST).is_err(), "cut off at {end}");
         }
     }
 
     #[test]
     fn rules_that_are_not_known_are_refused_by_their_number() {
-        let error = Entry::decode(&[0x82, 0x02, 0xf6], Rules::FIRST).unwrap_err();
+        let error = Entry::decode(&[0x82, 0x02, 0xf6], LogVersion::FIRST).unwrap_err();
         assert!(error.contains("rules 2"), "{error}");
     }
 }

@@ -13,7 +13,7 @@ use prometheus_client::{
     metrics::MetricType,
     registry::Unit,
 };
-use tollgate_limiter::{Label, ResourceName, Span};
+use tollgate_limiter::{Label, Nanos, ResourceName};
 use tollgate_queue::{PriorityWaiting, WaitingByPriority};
 
 use self::fullest::{Fullest, LimitGauge};
@@ -94,7 +94,7 @@ fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting }: Figur
     encode_queue(encoder, waiting)
 }
 
-fn encode_refused(encoder: &mut DescriptorEncoder, mut refused: Vec<(ResourceName, Span)>) -> fmt::Result {
+fn encode_refused(encoder: &mut DescriptorEncoder, mut refused: Vec<(ResourceName, Nanos)>) -> fmt::Result {
     refused.sort_by_key(|(_, wait)| std::cmp::Reverse(*wait));
     let waits = refused.iter().take(SERIES_MAX);
     let waits = waits.map(|(resource, wait)| ([("resource", text(resource))], seconds(*wait)));
@@ -158,6 +158,6 @@ fn label(label: &Label) -> &str {
     label.as_str()
 }
 
-fn seconds(span: Span) -> f64 {
+fn seconds(span: Nanos) -> f64 {
     span.as_nanos() as f64 / 1e9
 }

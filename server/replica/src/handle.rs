@@ -14,10 +14,10 @@ use tokio::{
     runtime::Handle,
     sync::{mpsc, watch},
 };
-use tollgate_limiter::{Command, PermitId, Rules, Span, Tokens, WallTime};
+use tollgate_limiter::{Command, LogVersion, Nanos, PermitId, Tokens, WallTime};
 
 use super::{
-    call::{Call, CallNumber, PendingCall, Refusal},
+    call::{Call, CallNumber, PendingCall, ReplicaError},
     fair_semaphore::FairSemaphore,
     members::{Members, NodeId},
     replica::Figures,
@@ -35,7 +35,7 @@ const CALLS_OPEN_MAX: usize = 24_576;
 pub const PEER_EVENTS_QUEUED_MAX: usize = 4_096;
 
 /// When a caller that was refused as overload may try again.
-pub const OVERLOADED_RETRY_AFTER: Span = Span::from_millis(50);
+pub const OVERLOADED_RETRY_AFTER: Nanos = Nanos::from_millis(50);
 
 /// Readers of the figures that wait for the replica; beyond it they get none.
 const READERS_QUEUED_MAX: usize = 8;
@@ -55,7 +55,7 @@ pub enum PeerEvent {
         /// Its wall clock.
         wall: WallTime,
         /// A reading of this node's monotonic clock from before the peer sent this; `None` if none is known.
-        since: Option<Span>,
+        since: Option<Nanos>,
         /// An entry that the peer has applied.
         digest_index: u64,
         /// The digest of the peer's state at that entry.
@@ -63,7 +63,7 @@ pub enum PeerEvent {
         /// Whether the peer's disk has less room than its reserve.
         disk_is_low: bool,
         /// The highest rules that the peer knows.
-        rules: Rules,
+        rules: LogVersion,
     },
     /// A peer cannot be reached: raft probes it instead of streaming.
     Unreachable(NodeId),
@@ -93,7 +93,7 @@ pub struct Status {
     /// refuses whatever has to be written.
     pub disk_is_low: bool,
     /// The rules that the log follows. Whatever needs later ones is refused until all members know them.
-    pub rules: Rules,
+    pub rules: LogVersion,
     /// The members of the cluster.
     pub members: Arc<Members>,
     /// The tokens of the cluster.
@@ -162,13 +162,13 @@ impl ReplicaHandle {
     ///
     /// The calls may be those of many clients, as another node has forwarded them together.
     pub fn ask(&self, calls: Vec<Call>) -> Replies {
-        const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
+        const OVERLOADED: ReplicaError = ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
         let mut places = self.sender.places.take_all(calls.iter().filter_map(Call::token));
         let slots = match self.sender.calls.try_reserve_many(calls.len()) {
             Ok(slots) => slots,
             Err(mpsc::error::TrySendError::Full(())) => return Replies::refused(calls.len(), &OVERLOADED),
             Err(mpsc::error::TrySendError::Closed(())) => {
-                return Replies::refused(calls.len(), &Refusal::ShuttingDown);
+                return Replies::refused(calls.len(), &ReplicaError::ShuttingDown);
             }
         };
         let first = self.sender.numbers.fetch_add(calls.len() as u64, Ordering::Relaxed);
@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(inbox.calls.len(), CALLS_OPEN_MAX / 2 + 1_024);
         // Places are free once their calls have a reply.
         while let Ok(pending) = inbox.calls.try_recv() {
-            let _ = pending.caller.send(Err(Refusal::NoLeader));
+            let _ = pending.caller.send(Err(ReplicaError::NoLeader));
         }
         drop(flood);
         let _again = of(1);
@@ -310,7 +310,7 @@ mod tests {
     async fn who_floods_the_leader_with_calls_that_wait_keeps_nobody_out() {
         let (handle, inbox) = replica_handle();
         let of = |token| {
-            let wait = Some(Wait { max_wait: Span::from_secs(30), waited_for: Span::ZERO });
+            let wait = Some(Wait { max_wait: Nanos::from_secs(30), waited_for: Nanos::ZERO });
             let call = Call::Command { command: Command::GiveBack(PermitId(1)), attempt: 1, wait };
             handle.ask(vec![Call::OfToken { token: TokenId(token), call: Box::new(call) }; 1_024])
         };
@@ -334,7 +334,7 @@ mod tests {
         assert_eq!(tokens, [Some(TokenId(2)), None]);
         drop(arrived);
         let replies: Vec<_> = forwarded.collect().await;
-        let overloaded = Err(Refusal::Overloaded { retry_after: OVERLOADED_RETRY_AFTER });
+        let overloaded = Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER });
         let refused = replies.iter().flatten().filter(|(_, reply)| *reply == overloaded);
         assert_eq!(refused.map(|(place, _)| *place).collect::<Vec<_>>(), [0, 2]);
     }
@@ -352,15 +352,15 @@ mod tests {
         assert!(decided.await.unwrap_err().is_cancelled());
         assert!(pending.caller.is_closed());
 
-        let wait = Some(Wait { max_wait: Span::from_secs(1), waited_for: Span::ZERO });
+        let wait = Some(Wait { max_wait: Nanos::from_secs(1), waited_for: Nanos::ZERO });
         let waiting = |handle: ReplicaHandle| async move {
             let command = Command::GiveBack(PermitId(1));
             handle.call(Call::Command { command, attempt: 0, wait }).await
         };
         let replied = tokio::spawn(waiting(handle.clone()));
         let pending = inbox.calls.recv().await.unwrap();
-        assert!(pending.caller.send(Err(Refusal::NoLeader)).is_none());
-        assert_eq!(replied.await.unwrap(), Err(Refusal::NoLeader));
+        assert!(pending.caller.send(Err(ReplicaError::NoLeader)).is_none());
+        assert_eq!(replied.await.unwrap(), Err(ReplicaError::NoLeader));
         let dropped = tokio::spawn(waiting(handle));
         let pending = inbox.calls.recv().await.unwrap();
         dropped.abort();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use raft::eraftpb::ConfState;
-use tollgate_limiter::{CommandResult, Limiter, Rules, WallTime};
+use tollgate_limiter::{CommandResult, Limiter, LogVersion, WallTime};
 
 use super::{
     entry::{Change, Entry, Registration, check_rules, encode, rules_of},
@@ -52,7 +52,7 @@ struct Configuration {
 pub struct Image<L> {
     /// Those in force. A node that does not know them stops here, as it does at an [`Entry`].
     #[n(0)]
-    rules: Rules,
+    rules: LogVersion,
     #[n(1)]
     index: u64,
     #[n(2)]
@@ -104,7 +104,7 @@ impl Machine {
         self.wall_at_most = entry.wall_at_most;
         self.limiter.follow_rules(entry.rules);
         self.limiter.apply(entry.stamp, &entry.commands, answers);
-        if entry.rules >= Rules::HISTORY {
+        if entry.rules >= LogVersion::HISTORY {
             let now = self.limiter.now().cluster;
             self.history.record_calls(now, self.limiter.call_changes());
             self.history.record_queues(now, &entry.queues);
@@ -146,7 +146,7 @@ impl Machine {
     }
 
     /// The rules by which the last entry was applied.
-    pub fn rules(&self) -> Rules {
+    pub fn rules(&self) -> LogVersion {
         self.limiter.rules()
     }
 
@@ -199,7 +199,7 @@ impl Machine {
     /// founders that were configured with different members are detected, and the rules, but for the first: version 0.1.0 knew no
     /// others.
     pub fn digest(&self) -> u64 {
-        let rules = u64::from(self.rules().0 - Rules::FIRST.0);
+        let rules = u64::from(self.rules().0 - LogVersion::FIRST.0);
         self.limiter.digest() ^ self.members_digest ^ rules.rotate_right(8)
     }
 
@@ -229,7 +229,7 @@ impl Machine {
 
     /// The state from a snapshot. The error is a reason for people.
     pub fn decode(bytes: &[u8]) -> Result<Machine, String> {
-        check_rules(rules_of(bytes)?, Rules::LATEST)?;
+        check_rules(rules_of(bytes)?, LogVersion::LATEST)?;
         let image: Image<ByteVec> = minicbor::decode(bytes).map_err(|e| e.to_string())?;
         let Image { index, term, configuration, members, limiter, wall_at_most, history, .. } = image;
         let limiter = Limiter::decode(&limiter).map_err(|e| e.to_string())?;

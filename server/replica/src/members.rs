@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 
 /// A node's number: 1 or more, unique in the cluster for ever.
 pub type NodeId = u64;
@@ -31,9 +31,9 @@ pub struct Member {
     /// That of its data directory; known after the first contact.
     #[n(4)]
     pub incarnation: Option<Incarnation>,
-    /// The highest rules that it knows, as it said last. Recorded since [`Rules::OF_MEMBERS_ARE_RECORDED`].
+    /// The highest rules that it knows, as it said last. Recorded since [`LogVersion::OF_MEMBERS_ARE_RECORDED`].
     #[n(5)]
-    pub rules: Option<Rules>,
+    pub rules: Option<LogVersion>,
 }
 
 /// All members, and the ids of removed ones.

@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use tollgate_limiter::{PermitId, seeded_bug};
 
 use super::{
-    call::{CallNumber, Refusal, Reply},
+    call::{CallNumber, ReplicaError, Reply},
     fair_semaphore::FairPlace,
 };
 
 /// How a call ended.
-pub type ReplyResult = Result<Reply, Refusal>;
+pub type ReplyResult = Result<Reply, ReplicaError>;
 
 /// Replies for which the buffer reserves room at once, at most.
 const RESERVED_MAX: usize = 128;
@@ -36,7 +36,7 @@ pub trait Respondent: Send + Sync {
     fn give_back(&self, permit: PermitId);
 }
 
-/// Where the reply to one call goes. If it is dropped without a reply, the caller receives [`Refusal::OutcomeUnknown`].
+/// Where the reply to one call goes. If it is dropped without a reply, the caller receives [`ReplicaError::OutcomeUnknown`].
 #[derive(Debug)]
 pub struct ReplySender {
     // None: nobody waits for the reply.
@@ -153,14 +153,14 @@ impl Drop for ReplySender {
     fn drop(&mut self) {
         if let Some(shared) = self.shared.take() {
             // A caller that has gone needs no reply.
-            let _ = shared.complete(self.index, Err(Refusal::OutcomeUnknown));
+            let _ = shared.complete(self.index, Err(ReplicaError::OutcomeUnknown));
         }
     }
 }
 
 impl Replies {
     /// The same refusal for `count` calls, none of which was sent.
-    pub fn refused(count: usize, refusal: &Refusal) -> Replies {
+    pub fn refused(count: usize, refusal: &ReplicaError) -> Replies {
         let (replies, callers) = replies(Arc::new(Nobody), 0, std::iter::repeat_n(false, count));
         for caller in callers {
             let undelivered = caller.send(Err(refusal.clone()));
@@ -173,7 +173,9 @@ impl Replies {
     pub async fn only(mut self) -> ReplyResult {
         let replies = std::future::poll_fn(|context| Pin::new(&mut self).poll_next(context)).await;
         // One call has one reply, unless its respondent ended without one.
-        replies.and_then(|mut replies| replies.pop()).map_or(Err(Refusal::OutcomeUnknown), |(_, reply)| reply)
+        replies
+            .and_then(|mut replies| replies.pop())
+            .map_or(Err(ReplicaError::OutcomeUnknown), |(_, reply)| reply)
     }
 
     /// A way to cancel one of the calls.

@@ -22,7 +22,7 @@ use prometheus_client::{
     encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet},
     metrics::MetricType,
 };
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 use crate::clock;
 
@@ -31,7 +31,7 @@ use crate::clock;
 pub const SERIES_MAX: usize = 5_000;
 
 /// How long series are compared before some make room: each change of a name costs the reader's memory.
-const COMPARED_FOR: Span = Span::from_secs(600);
+const COMPARED_FOR: Nanos = Nanos::from_secs(600);
 
 /// What tells series apart.
 pub trait Labels: EncodeLabelSet + Clone + Eq + Hash {
@@ -60,7 +60,7 @@ struct Known<L> {
     others: HashMap<Arc<L>, Arc<Count>>,
     /// Somebody found no room since the series were last compared.
     is_short_of_room: bool,
-    compared_at: Span,
+    compared_at: Nanos,
 }
 
 #[derive(Debug, Default)]
@@ -124,7 +124,7 @@ impl<L: Labels> Series<L> {
 impl<L: Labels> Known<L> {
     /// If there is no room for all, removes the tenth that counted least since the last time, as far as it counted next to nothing: less
     /// than a tenth of the mean.
-    fn compare(&mut self, now: Span) {
+    fn compare(&mut self, now: Nanos) {
         if now < self.compared_at + COMPARED_FOR {
             return;
         }
@@ -155,7 +155,7 @@ impl<L> Default for Series<L> {
             own: HashMap::default(),
             others: HashMap::default(),
             is_short_of_room: false,
-            compared_at: Span::ZERO,
+            compared_at: Nanos::ZERO,
         };
         Series { known: Arc::new(Mutex::new(known)), unit: CountedUnit::Events }
     }
@@ -250,7 +250,7 @@ mod tests {
     fn who_counts_nothing_any_more_makes_room_for_the_busy() {
         let (series, _) = registered();
         let cached: Vec<_> = (0..SERIES_MAX).map(|number| series.add(labels(number), 1)).collect();
-        let compare = |times: u64| series.known.lock().compare(Span(COMPARED_FOR.0 * times));
+        let compare = |times: u64| series.known.lock().compare(Nanos(COMPARED_FOR.0 * times));
         compare(1);
         cached.iter().skip(100).for_each(|count| assert!(count.add(100)));
         compare(2);

@@ -10,7 +10,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tollgate_replica::{
-    call::{Call, Query, Refusal, Reply},
+    call::{Call, Query, ReplicaError, Reply},
     handle::{OVERLOADED_RETRY_AFTER, Status},
 };
 
@@ -43,8 +43,8 @@ impl CatchUp {
     }
 
     /// Returns once this node has applied all that was answered before the call.
-    pub async fn wait(&self) -> Result<(), Refusal> {
-        let overloaded = |_| Refusal::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
+    pub async fn wait(&self) -> Result<(), ReplicaError> {
+        let overloaded = |_| ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
         let _place = self.places.try_acquire().map_err(overloaded)?;
         let before = self.begun.load(Ordering::Relaxed);
         let mut answered = self.answered.lock().await;
@@ -59,16 +59,16 @@ impl CatchUp {
     }
 
     /// The same, with a question of its own, in the name of who calls.
-    pub async fn ask(&self, patience: Duration) -> Result<(), Refusal> {
+    pub async fn ask(&self, patience: Duration) -> Result<(), ReplicaError> {
         let Reply::Cluster(view) = self.router.call(Call::Query(Query::Cluster), patience).await? else {
-            return Err(Refusal::NoLeader);
+            return Err(ReplicaError::NoLeader);
         };
         let has_caught_up = |status: &Status| status.applied_index >= view.applied_index;
         let mut status = self.status.clone();
         match timeout(patience, status.wait_for(has_caught_up)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(Refusal::ShuttingDown),
-            Err(_) => Err(Refusal::NoLeader),
+            Ok(Err(_)) => Err(ReplicaError::ShuttingDown),
+            Err(_) => Err(ReplicaError::NoLeader),
         }
     }
 }

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 use tollgate_limiter::SecretHash;
-use tollgate_replica::{call::Refusal, clock, handle::Status};
+use tollgate_replica::{call::ReplicaError, clock, handle::Status};
 
 use self::{catch_up::CatchUp, token_index::TokenIndex};
 use crate::{accept::OtherSide, bearer::Bearer, router::Router, status::Failure};
@@ -152,7 +152,7 @@ impl Access {
     }
 
     /// Waits until this node has all that the leader has now. For who may not read everything, it is refused.
-    pub async fn catch_up(&self, timeout: Duration) -> Result<(), Refusal> {
+    pub async fn catch_up(&self, timeout: Duration) -> Result<(), ReplicaError> {
         self.catch_up.ask(timeout).await
     }
 
@@ -186,7 +186,7 @@ mod tests {
 
     impl Forward for Nobody {
         fn forward(&self, _: NodeId, calls: Vec<Call>) -> Replies {
-            Replies::refused(calls.len(), &Refusal::NoLeader)
+            Replies::refused(calls.len(), &ReplicaError::NoLeader)
         }
     }
 

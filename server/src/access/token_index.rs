@@ -8,7 +8,7 @@ use std::{
 
 use subtle::ConstantTimeEq;
 use tollgate_definitions::text::visible;
-use tollgate_limiter::{Proof, SecretHash, Tokens};
+use tollgate_limiter::{Credential, SecretHash, Tokens};
 
 use super::{Principal, secret};
 use crate::bearer::Bearer;
@@ -38,8 +38,8 @@ impl TokenIndex {
         for (id, token) in tokens.iter() {
             let bearer = Arc::new(Bearer { id, token: token.clone() });
             match &token.proof {
-                Proof::Secret(SecretHash(hash)) => known.by_hash.insert(*hash, bearer),
-                Proof::Certificate(name) => known.by_certificate.insert(name.to_string(), bearer),
+                Credential::Secret(SecretHash(hash)) => known.by_hash.insert(*hash, bearer),
+                Credential::Certificate(name) => known.by_certificate.insert(name.to_string(), bearer),
             };
         }
         known
@@ -69,7 +69,7 @@ impl TokenIndex {
             true => Principal::Unrestricted,
             false => {
                 let bearer = self.by_hash.get(&hash)?;
-                let Proof::Secret(SecretHash(known)) = &bearer.token.proof else { return None };
+                let Credential::Secret(SecretHash(known)) = &bearer.token.proof else { return None };
                 bool::from(known.ct_eq(&hash)).then(|| Principal::Bearer(bearer.clone()))?
             }
         };

@@ -11,7 +11,7 @@ use std::{
 use futures_util::{Stream, StreamExt};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tollgate_definitions::message::Invalid;
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_proto::v1::{self, stream_answer::Answer, stream_call};
 use tollgate_replica::{
     call::Call,
@@ -93,7 +93,7 @@ impl ParsedCall {
 }
 
 impl CallContext {
-    fn answer(&self, node: &Node, reply: ReplyResult, after: Span) -> Result<Answer, Failure> {
+    fn answer(&self, node: &Node, reply: ReplyResult, after: Nanos) -> Result<Answer, Failure> {
         match self {
             CallContext::Acquire { request, .. } => {
                 acquired(node, request, reply, after).map(Answer::Acquired)
@@ -125,7 +125,7 @@ pub struct BatchAnswer {
 /// A stream of the responses to a batch of calls, as they are decided. Dropping it cancels the calls that are open.
 pub struct Batch {
     node: Arc<Node>,
-    arrived: Span,
+    arrived: Nanos,
     /// The id and context of each call, in the order of the calls; `None` once the call has its response.
     contexts: Vec<Option<(u64, CallContext)>>,
     replies: router::BatchCall,
@@ -160,7 +160,7 @@ impl Batch {
     }
 
     fn answer(&mut self, replies: Vec<(usize, ReplyResult)>) -> Vec<BatchAnswer> {
-        let after = Span(clock::monotonic().0.saturating_sub(self.arrived.0));
+        let after = Nanos(clock::monotonic().0.saturating_sub(self.arrived.0));
         let answer = |(index, reply): (usize, ReplyResult)| {
             // No call gets two responses.
             let (id, context) = self.contexts[index].take()?;

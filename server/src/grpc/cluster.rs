@@ -5,7 +5,7 @@ use std::{future, time::Duration};
 use tokio::time::sleep;
 use tollgate_proto::v1::{self, cluster_service_server::ClusterService};
 use tollgate_replica::{
-    call::{Call, MemberChange, Query, Refusal, Reply},
+    call::{Call, MemberChange, Query, ReplicaError, Reply},
     handle::Status as ReplicaStatus,
     members::NodeId,
 };
@@ -73,7 +73,7 @@ impl Cluster {
     async fn get(&self, timeout: Duration) -> Result<v1::GetClusterResponse, Failure> {
         let reply = match self.node.router.call(Call::Query(Query::Cluster), timeout).await {
             // The leader's view is better. Without a leader, this node's own view helps to find out why there is none.
-            Err(Refusal::NoLeader) if !is_restricted() => {
+            Err(ReplicaError::NoLeader) if !is_restricted() => {
                 self.node.router.call_here(Call::Query(Query::ClusterHere), timeout).await
             }
             reply => reply,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tollgate_definitions::text::visible;
-use tollgate_limiter::{Called, Command, CommandOutcome, FeedbackRules, Label, ResourceName};
+use tollgate_limiter::{CallTarget, Command, CommandOutcome, FeedbackRules, Label, ResourceName};
 use tollgate_proto::v1;
 use tollgate_replica::{
     call::{Call, Query, Reply},
@@ -25,7 +25,7 @@ pub(super) async fn report(
     timeout: Duration,
 ) -> Result<v1::ReportFeedbackResponse, Failure> {
     let resource = ResourceName::new(&visible(&request.resource)).ok();
-    let called = resource.map(|resource| Called::Of { resource, key: Label::default() });
+    let called = resource.map(|resource| CallTarget::Of { resource, key: Label::default() });
     let deadline = Deadline::after(timeout);
     let context = context(node, called, request.feedback.as_ref(), timeout).await?;
     let (report, response) = feedback::report(&request, &context)?;
@@ -48,7 +48,7 @@ pub(super) async fn report(
 /// What is needed to interpret feedback: among it the resource's rules for feedback.
 pub(super) async fn context<'n>(
     node: &'n Node,
-    called: Option<Called>,
+    called: Option<CallTarget>,
     feedback: Option<&v1::VendorFeedback>,
     timeout: Duration,
 ) -> Result<FeedbackContext<'n>, Failure> {
@@ -67,7 +67,7 @@ pub(super) async fn context<'n>(
 
 /// The resource's rules for feedback, as the nearest node knows them that does. If none can say, the answer is not read: without them it may
 /// mean something else.
-async fn rules(node: &Node, called: Called, timeout: Duration) -> Result<FeedbackRules, Failure> {
+async fn rules(node: &Node, called: CallTarget, timeout: Duration) -> Result<FeedbackRules, Failure> {
     match node.router.call_local_first(Call::Query(Query::FeedbackRulesHere(called)), timeout).await? {
         Reply::FeedbackRules(rules) => Ok(*rules),
         other => Err(Failure::mismatch(&other)),

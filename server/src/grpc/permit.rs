@@ -6,12 +6,12 @@ use futures_util::StreamExt;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 use tollgate_definitions::message::Invalid;
-use tollgate_limiter::{Called, Span};
+use tollgate_limiter::{CallTarget, Nanos};
 use tollgate_proto::v1::{
     self, acquire_permit_response, permit_service_server::PermitService, stream_answer::Answer,
 };
 use tollgate_replica::{
-    call::Refusal,
+    call::ReplicaError,
     clock::{self, Deadline},
     replies::ReplyResult,
 };
@@ -190,7 +190,7 @@ async fn acquire(
             reply.unwrap_or_else(|| Err(context.refusal_on_shutdown()))
         }
     };
-    let decision = acquired(node, &context, reply, Span(clock::monotonic().0.saturating_sub(arrived.0)));
+    let decision = acquired(node, &context, reply, Nanos(clock::monotonic().0.saturating_sub(arrived.0)));
     naming_nearest(node, context.resource(), timeout, decision).await
 }
 
@@ -199,7 +199,7 @@ pub(super) fn acquired(
     node: &Node,
     context: &RequestContext,
     reply: ReplyResult,
-    after: Span,
+    after: Nanos,
 ) -> Result<v1::AcquirePermitResponse, Failure> {
     node.metrics.acquire_seconds.observe(after.as_nanos() as f64 / 1e9);
     if decision::is_over_quota(&reply)
@@ -256,7 +256,7 @@ async fn acquire_all(
     let decisions: Vec<_> = decisions.collect();
     if decisions.iter().all(|decision| decision.as_ref().is_err_and(Failure::is_no_leader)) {
         // There is no leader to decide any request: the RPC fails as a whole, as that for a single request would.
-        return Err(Refusal::NoLeader.into());
+        return Err(ReplicaError::NoLeader.into());
     }
     Ok(v1::AcquirePermitsResponse { results: decisions.into_iter().map(result).collect() })
 }
@@ -297,7 +297,7 @@ pub(super) async fn release(
     sent_before: u32,
     timeout: Duration,
 ) -> Result<v1::ReleasePermitResponse, Failure> {
-    let called = permit::parse_id(&request.permit_id).ok().map(Called::With);
+    let called = permit::parse_id(&request.permit_id).ok().map(CallTarget::With);
     let deadline = Deadline::after(timeout);
     let context = feedback::context(node, called, request.feedback.as_ref(), timeout).await?;
     let (id, status) = (request.permit_id.clone(), request.feedback.as_ref().map(|feedback| feedback.status));

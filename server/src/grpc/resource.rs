@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prost::Message;
 use tollgate_definitions::message::{self, Invalid};
-use tollgate_limiter::{Command, CommandOutcome, DeleteResource, Rejection, Resource, UpdateResource};
+use tollgate_limiter::{Command, CommandError, CommandOutcome, DeleteResource, Resource, UpdateResource};
 use tollgate_proto::v1::{self, resource_service_server::ResourceService};
 use tollgate_replica::call::{Call, Query, Reply};
 use tonic::{Request, Response, Status};
@@ -280,7 +280,7 @@ impl Resources {
 }
 
 fn not_found(name: &str) -> Failure {
-    Failure::from(Rejection::ResourceNotFound).naming(name)
+    Failure::from(CommandError::ResourceNotFound).naming(name)
 }
 
 fn required(resource: Option<v1::Resource>) -> Result<v1::Resource, Invalid> {

@@ -10,9 +10,9 @@ use std::{mem, pin::Pin, sync::Arc, time::Duration};
 use futures_util::{FutureExt, Stream, stream::unfold};
 use tokio_util::sync::CancellationToken;
 use tollgate_definitions::message::{Fields, Invalid};
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_proto::v1::{self, stream_answer::Answer, stream_call};
-use tollgate_replica::{call::Refusal, members::NodeId};
+use tollgate_replica::{call::ReplicaError, members::NodeId};
 use tonic::{Code, Status, Streaming};
 
 use super::{
@@ -92,7 +92,7 @@ impl StreamState {
         // The calls that were read have their responses. Those that were not read, the client has to send to another node:
         // this status says so.
         let stopping = self.stopping.is_cancelled() && !mem::replace(&mut self.status_sent, true);
-        stopping.then(|| Err(Failure::from(Refusal::ShuttingDown).into_status()))
+        stopping.then(|| Err(Failure::from(ReplicaError::ShuttingDown).into_status()))
     }
 
     /// The address of the leader, if it is another node that the client does not know of.
@@ -177,8 +177,8 @@ fn check(message: &v1::StreamPermitsRequest) -> Result<(), Invalid> {
 
 fn timeout(given: Option<prost_types::Duration>, max_wait: Duration) -> Result<Duration, Invalid> {
     let mut fields = Fields::default();
-    let longest = Span::from_secs(TIMEOUT_MAX.as_secs());
-    let span = fields.span_within("timeout", given, Span(1)..=longest);
+    let longest = Nanos::from_secs(TIMEOUT_MAX.as_secs());
+    let span = fields.span_within("timeout", given, Nanos(1)..=longest);
     fields.finish(Some(span.map_or(TIMEOUT_DEFAULT + max_wait, |span| Duration::from_nanos(span.0))))
 }
 

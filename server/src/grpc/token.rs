@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tollgate_limiter::{Command, CommandOutcome, Proof, TokenName};
+use tollgate_limiter::{Command, CommandOutcome, Credential, TokenName};
 use tollgate_proto::v1::{self, token_service_server::TokenService};
 use tollgate_replica::clock;
 use tonic::{Request, Response, Status};
@@ -59,7 +59,7 @@ impl Tokens {
     ) -> Result<v1::CreateTokenResponse, Failure> {
         let secret = secret::generate();
         let token = token::token(request, secret::hash(&secret), clock::wall())?;
-        let secret = if matches!(token.proof, Proof::Secret(_)) { secret } else { String::new() };
+        let secret = if matches!(token.proof, Credential::Secret(_)) { secret } else { String::new() };
         let name = token.name.clone();
         match self.command(Command::CreateToken(Box::new(token)), timeout).await? {
             CommandOutcome::TokenCreated(_) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tollgate_limiter::Rejection;
+use tollgate_limiter::CommandError;
 use tollgate_proto::v1;
 use tollgate_replica::call::{Call, Reply};
 
@@ -18,8 +18,8 @@ pub(super) async fn count(
     let work = work_report(request)?;
     match node.router.call_local_first(in_their_name(Call::CountWork(work)), timeout).await? {
         Reply::WorkCounted => Ok(v1::ReportWorkResponse {}),
-        reply if matches!(reply.answer(), Some(Err(Rejection::ResourceNotFound))) => {
-            let unknown = Failure::from(Rejection::ResourceNotFound).naming(&request.resource);
+        reply if matches!(reply.answer(), Some(Err(CommandError::ResourceNotFound))) => {
+            let unknown = Failure::from(CommandError::ResourceNotFound).naming(&request.resource);
             naming_nearest(node, &request.resource, timeout, Err(unknown)).await
         }
         other => Err(Failure::mismatch(&other)),

@@ -14,7 +14,7 @@ use futures_util::{
 };
 use tokio::time::Sleep;
 use tollgate_replica::{
-    call::{Call, Refusal},
+    call::{Call, ReplicaError},
     clock::Deadline,
     members::NodeId,
     replies::{Canceller, Replies, ReplyResult},
@@ -54,7 +54,7 @@ impl BatchCall {
         let leader = router.known_leader();
         let replies = match leader {
             Some(leader) => router.send(leader, first_attempt),
-            None => Replies::refused(calls.len(), &Refusal::NoLeader),
+            None => Replies::refused(calls.len(), &ReplicaError::NoLeader),
         };
         let timeouts: Vec<_> = calls.iter().map(|(_, timeout)| *timeout).collect();
         let deadlines = Deadline::after_each(timeouts.into_iter());
@@ -118,7 +118,7 @@ impl BatchCall {
         let now = Deadline::after(Duration::ZERO);
         for (index, open) in self.open.iter_mut().enumerate() {
             if open.take_if(|open| open.deadline <= now).is_some() && self.replies.cancel(index) {
-                expired.push((index, Err(Refusal::DeadlineExceeded)));
+                expired.push((index, Err(ReplicaError::DeadlineExceeded)));
             }
         }
         let next = self.open.iter().flatten().map(|open| open.deadline).min();

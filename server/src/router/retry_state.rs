@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tollgate_limiter::{RequestId, Span};
+use tollgate_limiter::{Nanos, RequestId};
 use tollgate_replica::{
-    call::{Call, Refusal, Wait},
+    call::{Call, ReplicaError, Wait},
     clock::Deadline,
     members::NodeId,
     replies::ReplyResult,
@@ -21,7 +21,7 @@ pub(super) struct RetryState {
     /// The leader that the last reply named.
     pub leader_hint: Option<NodeId>,
     /// The reply if no leader decides the call before `retry_deadline`.
-    pub refusal_without_leader: Refusal,
+    pub refusal_without_leader: ReplicaError,
     timeout: Duration,
     /// The wait in the queue that the client requested.
     wait: Option<Wait>,
@@ -52,7 +52,7 @@ impl RetryState {
             deadline,
             retry_deadline,
             leader_hint: None,
-            refusal_without_leader: Refusal::NoLeader,
+            refusal_without_leader: ReplicaError::NoLeader,
             timeout,
             wait,
             left_at_attempt: timeout,
@@ -70,36 +70,36 @@ impl RetryState {
         if let Some(wait) = self.wait
             && (self.is_retry || since > RETRY_PAUSE)
         {
-            self.call.has_waited(wait, Span(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)));
+            self.call.has_waited(wait, Nanos(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)));
         }
     }
 
     /// The reply to the client, if this one of that leader is final; otherwise the call is to be retried.
     pub fn final_reply(&mut self, reply: ReplyResult, leader: NodeId, this: NodeId) -> Option<ReplyResult> {
         match reply {
-            Err(Refusal::NotLeader { leader: other }) => {
+            Err(ReplicaError::NotLeader { leader: other }) => {
                 self.leader_hint = other.filter(|other| *other != leader);
             }
-            Err(Refusal::NoLeader) => {}
-            Err(Refusal::ShuttingDown) if leader != this => {}
-            Err(Refusal::DeadlineExceeded) if self.call.is_question() => {
-                return Some(Err(Refusal::NoAnswer));
+            Err(ReplicaError::NoLeader) => {}
+            Err(ReplicaError::ShuttingDown) if leader != this => {}
+            Err(ReplicaError::DeadlineExceeded) if self.call.is_question() => {
+                return Some(Err(ReplicaError::NoAnswer));
             }
-            Err(Refusal::OutcomeUnknown) if self.call.is_question() => {}
-            Err(Refusal::OutcomeUnknown) if self.call.is_repeatable() => {
-                self.refusal_without_leader = Refusal::OutcomeUnknown;
+            Err(ReplicaError::OutcomeUnknown) if self.call.is_question() => {}
+            Err(ReplicaError::OutcomeUnknown) if self.call.is_repeatable() => {
+                self.refusal_without_leader = ReplicaError::OutcomeUnknown;
                 self.call.count_attempt();
             }
             // These say that this attempt did nothing; what an earlier attempt did is as unknown as before.
             Err(
-                Refusal::Overloaded { .. }
-                | Refusal::StorageFull
-                | Refusal::ShuttingDown
-                | Refusal::TokenEnded
-                | Refusal::NotPermitted { .. }
-                | Refusal::QueueFull { .. },
-            ) if self.refusal_without_leader == Refusal::OutcomeUnknown => {
-                return Some(Err(Refusal::OutcomeUnknown));
+                ReplicaError::Overloaded { .. }
+                | ReplicaError::StorageFull
+                | ReplicaError::ShuttingDown
+                | ReplicaError::TokenEnded
+                | ReplicaError::NotPermitted { .. }
+                | ReplicaError::QueueFull { .. },
+            ) if self.refusal_without_leader == ReplicaError::OutcomeUnknown => {
+                return Some(Err(ReplicaError::OutcomeUnknown));
             }
             reply => return Some(reply),
         }

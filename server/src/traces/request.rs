@@ -1,7 +1,7 @@
 //! The spans of a permit: the request for it, within that the wait for a turn, and the call to the vendor.
 
 use http::HeaderMap;
-use tollgate_limiter::Span as Length;
+use tollgate_limiter::Nanos;
 use tollgate_presentation::text::duration::from_wire;
 use tollgate_proto::v1::{
     AcquirePermitRequest, AcquirePermitResponse, Outcome, ReleasePermitRequest, ReleasePermitResponse,
@@ -19,7 +19,7 @@ use crate::status::{Failure, code_name};
 pub struct TracedAcquire {
     traces: Traces,
     context: TraceContext,
-    arrived: Length,
+    arrived: Nanos,
     resource: String,
     consumer: String,
 }
@@ -120,7 +120,7 @@ impl TracedRelease {
     }
 }
 
-fn length(duration: Option<prost_types::Duration>) -> Length {
+fn length(duration: Option<prost_types::Duration>) -> Nanos {
     let nanos = duration.map(from_wire).unwrap_or_default().as_nanos();
-    Length(u64::try_from(nanos).unwrap_or(u64::MAX))
+    Nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }

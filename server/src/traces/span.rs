@@ -1,6 +1,6 @@
 //! What a span says. How a collector is told is decided when it is sent ([`super::otlp`]), on another thread.
 
-use tollgate_limiter::{Span as Length, WallTime};
+use tollgate_limiter::{Nanos, WallTime};
 use tollgate_replica::clock;
 
 use super::TraceContext;
@@ -66,7 +66,7 @@ pub enum Decision {
 
 impl Span {
     /// A span that ends now, and took so `long`.
-    pub fn ending_now(context: TraceContext, work: Work, long: Length) -> Span {
+    pub fn ending_now(context: TraceContext, work: Work, long: Nanos) -> Span {
         let ends_at = clock::wall();
         let begins_at = WallTime(ends_at.0.saturating_sub_unsigned(long.0));
         Span { context, id: rand::random_range(1..=u64::MAX), begins_at, ends_at, work, error: None }

@@ -21,7 +21,7 @@ use tollgate_proto::peer::v1::{
     ForwardBatch, ForwardReply, ForwardedCall, ForwardedOutcome, forwarded_outcome::Result as Outcome,
 };
 use tollgate_replica::{
-    call::{Call, CallNumber, Refusal},
+    call::{Call, CallNumber, ReplicaError},
     handle::{OVERLOADED_RETRY_AFTER, send_eventually},
     replies::{Replies, ReplyResult, ReplySender, Respondent, replies},
 };
@@ -40,7 +40,7 @@ pub const OPEN_MAX: usize = 65_536;
 /// releases out. The leader holds no more of them either.
 pub const PARKED_MAX: usize = 200_000;
 
-const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
+const OVERLOADED: ReplicaError = ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
 
 /// The callers of the open calls.
 #[derive(Default)]
@@ -124,7 +124,7 @@ impl OpenCalls {
             Ok(room) => room,
             Err(mpsc::error::TrySendError::Full(())) => return Replies::refused(calls.len(), &OVERLOADED),
             Err(mpsc::error::TrySendError::Closed(())) => {
-                return Replies::refused(calls.len(), &Refusal::NotLeader { leader: None });
+                return Replies::refused(calls.len(), &ReplicaError::NotLeader { leader: None });
             }
         };
         let first = self.next_id.fetch_add(calls.len() as u64, Ordering::Relaxed);
@@ -143,9 +143,9 @@ impl OpenCalls {
         replies
     }
 
-    fn register(&self, id: u64, waiting: WaitingCaller) -> Result<(), (ReplySender, Refusal)> {
+    fn register(&self, id: u64, waiting: WaitingCaller) -> Result<(), (ReplySender, ReplicaError)> {
         match self.callers.lock().as_mut() {
-            None => Err((waiting.caller, Refusal::NotLeader { leader: None })),
+            None => Err((waiting.caller, ReplicaError::NotLeader { leader: None })),
             Some(callers) if !callers.has_room(waiting.may_wait) => Err((waiting.caller, OVERLOADED)),
             Some(callers) => {
                 callers.insert(id, waiting);
@@ -215,7 +215,7 @@ impl Respondent for OpenCalls {
 fn fail(callers: ReplySenders) {
     for waiting in callers.by_id.into_values() {
         // If the caller has stopped waiting, nobody needs this reply.
-        let _ = waiting.caller.send(Err(Refusal::OutcomeUnknown));
+        let _ = waiting.caller.send(Err(ReplicaError::OutcomeUnknown));
     }
 }
 
@@ -231,7 +231,7 @@ fn decode(outcome: &ForwardedOutcome) -> ReplyResult {
     };
     decoded.unwrap_or_else(|error| {
         warn!(%error, "a reply of the leader cannot be understood");
-        Err(Refusal::OutcomeUnknown)
+        Err(ReplicaError::OutcomeUnknown)
     })
 }
 

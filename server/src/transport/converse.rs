@@ -4,11 +4,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use tollgate_limiter::{Rules, Span, WallTime};
+use tollgate_limiter::{LogVersion, Nanos, WallTime};
 use tollgate_proto::peer::v1::{self, Beat, PeerBatch};
 use tollgate_replica::{
     clock,
-    echoes::{Echoes, Moment},
+    echoes::{ClockEcho, Echoes},
     handle::{PeerEvent, ReplicaHandle},
     members::NodeId,
 };
@@ -34,7 +34,7 @@ pub enum Outgoing {
         /// Identifies this process, not the node: another one after each restart.
         process: u64,
         /// The time in the peer's last beat, echoed to it.
-        heard: Option<Moment>,
+        heard: Option<ClockEcho>,
     },
 }
 
@@ -60,9 +60,9 @@ pub fn add(batch: &mut PeerBatch, outgoing: Outgoing) -> usize {
                 digest_index,
                 digest,
                 disk_is_low,
-                told_at: Some(to_wire(Moment { process, monotonic: now.monotonic })),
+                told_at: Some(to_wire(ClockEcho { process, monotonic: now.monotonic })),
                 heard: heard.map(to_wire),
-                rules: Rules::LATEST.0,
+                rules: LogVersion::LATEST.0,
             });
             size_of::<Beat>()
         }
@@ -124,17 +124,17 @@ fn deliver(batch: PeerBatch, from: NodeId, this: NodeId, replica: &ReplicaHandle
         let wall = WallTime(wall_unix_ns);
         let since = echoes.lock().hear(from, told_at.map(from_wire), heard.map(from_wire));
         // Version 0.1.0 knew no number for its own.
-        let rules = Rules(rules).max(Rules::FIRST);
+        let rules = LogVersion(rules).max(LogVersion::FIRST);
         replica.deliver(PeerEvent::Beat { from, wall, since, digest_index, digest, disk_is_low, rules });
     }
 }
 
-fn to_wire(Moment { process, monotonic }: Moment) -> v1::Moment {
+fn to_wire(ClockEcho { process, monotonic }: ClockEcho) -> v1::Moment {
     v1::Moment { process, monotonic_ns: monotonic.0 }
 }
 
-fn from_wire(v1::Moment { process, monotonic_ns }: v1::Moment) -> Moment {
-    Moment { process, monotonic: Span(monotonic_ns) }
+fn from_wire(v1::Moment { process, monotonic_ns }: v1::Moment) -> ClockEcho {
+    ClockEcho { process, monotonic: Nanos(monotonic_ns) }
 }
 
 /// Why a message is not passed to the replica. The raft crate panics on some of these.

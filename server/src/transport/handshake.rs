@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 use tollgate_replica::{
     members::{Incarnation, Members, NodeId},
     storage::data_dir::Identity,
@@ -50,7 +50,7 @@ pub struct Introduction {
     /// Its software version.
     pub version: String,
     /// The highest rules for log entries that it knows.
-    pub rules: Rules,
+    pub rules: LogVersion,
 }
 
 impl Introduction {
@@ -62,7 +62,7 @@ impl Introduction {
             incarnation: identity.incarnation,
             address: address.to_owned(),
             version: VERSION.to_owned(),
-            rules: Rules::LATEST,
+            rules: LogVersion::LATEST,
         }
     }
 
@@ -157,9 +157,9 @@ pub enum Mismatch {
         /// Which.
         node: NodeId,
         /// Those that it knows.
-        known: Rules,
+        known: LogVersion,
         /// Those that the log follows.
-        in_force: Rules,
+        in_force: LogVersion,
     },
 }
 
@@ -283,7 +283,7 @@ pub fn accept(
 }
 
 /// Refuses a node of a version that does not know the rules that the log follows: it could not apply what it received.
-pub fn check_rules(in_force: Rules, node: &Introduction) -> Result<(), Mismatch> {
+pub fn check_rules(in_force: LogVersion, node: &Introduction) -> Result<(), Mismatch> {
     match node.rules >= in_force {
         true => Ok(()),
         false => Err(Mismatch::OutdatedNode { node: node.node, known: node.rules, in_force }),
@@ -316,12 +316,12 @@ fn text<'a>(metadata: &'a MetadataMap, key: &'static str) -> Result<&'a str, Sta
 }
 
 /// A node of version 0.1.0 does not state its rules.
-fn rules(metadata: &MetadataMap) -> Result<Rules, Status> {
+fn rules(metadata: &MetadataMap) -> Result<LogVersion, Status> {
     if !metadata.contains_key(RULES) {
-        return Ok(Rules::FIRST);
+        return Ok(LogVersion::FIRST);
     }
     let stated = number(RULES, text(metadata, RULES)?, 10)?;
-    Ok(Rules(u32::try_from(stated).unwrap_or(u32::MAX)))
+    Ok(LogVersion(u32::try_from(stated).unwrap_or(u32::MAX)))
 }
 
 fn number(key: &'static str, text: &str, radix: u32) -> Result<u64, Status> {

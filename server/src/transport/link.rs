@@ -11,7 +11,7 @@ use tokio::{
 };
 use tollgate_proto::peer::v1::{ForwardReply, PeerAck, peer_service_client::PeerServiceClient};
 use tollgate_replica::{
-    call::{Call, Refusal},
+    call::{Call, ReplicaError},
     handle::PeerEvent,
     members::NodeId,
     replies::Replies,
@@ -117,7 +117,7 @@ impl Link {
         let open = self.session.lock().as_ref().map(|session| session.calls.clone());
         match open {
             Some(open) => open.forward(calls),
-            None => Replies::refused(calls.len(), &Refusal::NotLeader { leader: None }),
+            None => Replies::refused(calls.len(), &ReplicaError::NotLeader { leader: None }),
         }
     }
 

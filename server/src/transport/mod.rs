@@ -34,7 +34,7 @@ use tokio::{sync::mpsc, time};
 use tokio_util::task::AbortOnDropHandle;
 use tollgate_proto::peer::v1::peer_service_server::PeerServiceServer;
 use tollgate_replica::{
-    call::{Call, MemberChange, Refusal, Reply},
+    call::{Call, MemberChange, ReplicaError, Reply},
     handle::{PeerEvent, ReplicaHandle},
     members::{Members, NodeId},
     peers::Peers,
@@ -135,7 +135,7 @@ impl Forward for Transport {
     fn forward(&self, to: NodeId, calls: Vec<Call>) -> Replies {
         match self.shared.link(to) {
             Some(link) => link.forward(calls),
-            None => Replies::refused(calls.len(), &Refusal::NotLeader { leader: None }),
+            None => Replies::refused(calls.len(), &ReplicaError::NotLeader { leader: None }),
         }
     }
 }

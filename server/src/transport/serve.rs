@@ -11,7 +11,7 @@ use tollgate_proto::peer::v1::{
     ForwardBatch, ForwardReply, ForwardedCall, ForwardedOutcome, forwarded_outcome::Result as Outcome,
 };
 use tollgate_replica::{
-    call::{Call, Refusal},
+    call::{Call, ReplicaError},
     handle::{OVERLOADED_RETRY_AFTER, ReplicaHandle},
     members::NodeId,
     replies::{Canceller, Replies, ReplyResult},
@@ -128,12 +128,12 @@ impl OpenCalls {
         from: NodeId,
         immediate: usize,
         parked: usize,
-    ) -> Result<Call, Refusal> {
+    ) -> Result<Call, ReplicaError> {
         let refused = |reason: &str| {
             warn!(from, reason, "a forwarded call is refused");
             // Nothing was done, and no other node would do it either: the router retries in vain, and responds to the client
             // when its retry deadline has passed.
-            Refusal::NotLeader { leader: None }
+            ReplicaError::NotLeader { leader: None }
         };
         if group != GROUP {
             return Err(refused("its Raft group is unknown"));
@@ -145,7 +145,9 @@ impl OpenCalls {
                     Some(_) => self.parked + parked < PARKED_MAX,
                     None => self.by_id.len() - self.parked + immediate < OPEN_MAX,
                 };
-                has_room.then_some(call).ok_or(Refusal::Overloaded { retry_after: OVERLOADED_RETRY_AFTER })
+                has_room
+                    .then_some(call)
+                    .ok_or(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER })
             }
             Err(error) => Err(refused(&error.to_string())),
         }

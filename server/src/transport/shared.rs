@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 use tollgate_replica::{
     echoes::Echoes,
     handle::ReplicaHandle,
@@ -179,7 +179,7 @@ impl Shared {
         Ok(())
     }
 
-    fn rules_in_force(&self) -> Rules {
+    fn rules_in_force(&self) -> LogVersion {
         self.replica.status().borrow().rules
     }
 

@@ -9,7 +9,7 @@ use tollgate_client::{
     Client, LimitDefinition, ResourceDefinition,
     v1::{Permission, Token},
 };
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 use tollgate_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tollgate_replica::{clock, members::NodeId};
 use tollgate_server::{
@@ -83,7 +83,7 @@ async fn a_certificate_is_for_one_node_alone() {
             incarnation: 7,
             address: cluster.members[0].peer_address.clone(),
             version: "0.2.0".to_owned(),
-            rules: Rules::LATEST,
+            rules: LogVersion::LATEST,
         };
         let mut request = Request::new(tokio_stream::pending());
         caller.write(request.metadata_mut());

@@ -26,7 +26,7 @@
 //!         header("x-ratelimit-remaining", HeaderMeaning::Remaining(hourly.clone())),
 //!         header("x-ratelimit-reset", HeaderMeaning::Reset(Some(hourly.clone()), TimeFormat::EpochSeconds)),
 //!     ],
-//!     signs: vec![Sign::status(429)],
+//!     signs: vec![RefusalPattern::status(429)],
 //!     ..Profile::default()
 //! };
 //! let response = VendorResponse {
@@ -60,8 +60,8 @@ mod time;
 
 pub use self::{
     count::COUNT_MAX,
-    profile::{Condition, HeaderMeaning, HeaderRule, Profile, Sign, VendorResponse},
+    profile::{Condition, HeaderMeaning, HeaderRule, Profile, RefusalPattern, VendorResponse},
     read::VALUE_BYTES_MAX,
-    report::{IGNORED_MAX, Ignored, Problem, Report, Standing},
+    report::{IGNORED_MAX, Ignored, Problem, Report, ReportedFigures},
     time::{PAST_MAX, TimeFormat, WAIT_MAX},
 };

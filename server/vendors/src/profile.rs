@@ -21,7 +21,7 @@ pub struct Profile {
     /// What its headers mean. A header may be in several.
     pub headers: Vec<HeaderRule>,
     /// Which responses mean that a limit was exceeded. All that match count.
-    pub signs: Vec<Sign>,
+    pub signs: Vec<RefusalPattern>,
     /// The limits that refill steadily. The reset of such a limit says when all of it is there again, and the next call can go
     /// long before that.
     pub buckets: BTreeSet<LimitName>,
@@ -71,7 +71,7 @@ pub struct Condition {
 
 /// A sign that a limit was exceeded: a response that matches everything given here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sign {
+pub struct RefusalPattern {
     /// The HTTP status.
     pub status: u16,
     /// The error code in the body; an empty one matches a response without any.
@@ -112,7 +112,7 @@ impl Profile {
     /// The rules of HTTP itself, for vendors without a preset: 429 means that a limit was exceeded, and errors may have a
     /// `Retry-After`.
     pub fn standard() -> Profile {
-        Profile { signs: vec![Sign::status(429)], ..Profile::default() }
+        Profile { signs: vec![RefusalPattern::status(429)], ..Profile::default() }
     }
 
     /// Whether a header of this name, in any case, can make a difference.
@@ -133,10 +133,10 @@ impl HeaderRule {
     }
 }
 
-impl Sign {
+impl RefusalPattern {
     /// Matches every response with this status, whatever else it says.
-    pub fn status(status: u16) -> Sign {
-        Sign {
+    pub fn status(status: u16) -> RefusalPattern {
+        RefusalPattern {
             status,
             code: None,
             code_contains: None,

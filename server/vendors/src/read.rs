@@ -6,7 +6,8 @@ use http::header::{AGE, DATE, RETRY_AFTER};
 use jiff::Timestamp;
 
 use crate::{
-    HeaderMeaning, HeaderRule, Problem, Profile, Report, Sign, Standing, TimeFormat, VendorResponse,
+    HeaderMeaning, HeaderRule, Problem, Profile, RefusalPattern, Report, ReportedFigures, TimeFormat,
+    VendorResponse,
     count::{amount, count, used_of_limit},
     items,
     time::{answered_at, time_left},
@@ -42,7 +43,7 @@ impl Profile {
         report.exhausted = empty.map(|(limit, _)| limit.clone()).collect();
         report.exhausted.extend(signs.iter().filter_map(|sign| sign.limit.clone()));
         // What was left of a window that is over says nothing about the next.
-        let is_over = |limit, standing: &Standing| {
+        let is_over = |limit, standing: &ReportedFigures| {
             standing.resets_in == Some(Duration::ZERO) && !self.buckets.contains(limit)
         };
         let over = report.standings.iter_mut().filter(|(limit, standing)| is_over(*limit, standing));
@@ -63,7 +64,7 @@ impl Profile {
     }
 }
 
-impl Sign {
+impl RefusalPattern {
     /// Reads the time to retry from a message that has one.
     fn read_time(&self, response: &VendorResponse<'_>, received_at: Timestamp, report: &mut Report) {
         let Some(words) = self.time_follows.as_deref() else { return };

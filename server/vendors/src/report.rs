@@ -34,7 +34,7 @@ pub struct Report {
     /// When the limit resets that refused the call, where the vendor does not say which it is.
     pub resets_in: Option<Duration>,
     /// What was said of each limit. A limit of which nothing was said, or nothing that made sense, is not there.
-    pub standings: BTreeMap<LimitName, Standing>,
+    pub standings: BTreeMap<LimitName, ReportedFigures>,
     /// What the call cost by the vendor's count, 0 to [`COUNT_MAX`](crate::COUNT_MAX).
     pub cost: Option<u64>,
     /// What made no sense, at most [`IGNORED_MAX`].
@@ -43,7 +43,7 @@ pub struct Report {
 
 /// What a vendor says of a limit. `None`: it did not say.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ReportedFigures {
     /// Its own amount, 1 to [`COUNT_MAX`](crate::COUNT_MAX).
     pub limit: Option<u64>,
     /// What is left of it, 0 to [`COUNT_MAX`](crate::COUNT_MAX); may be more than the amount.
@@ -84,7 +84,7 @@ pub enum Problem {
 }
 
 impl Report {
-    pub(crate) fn standing(&mut self, limit: &LimitName) -> &mut Standing {
+    pub(crate) fn standing(&mut self, limit: &LimitName) -> &mut ReportedFigures {
         self.standings.entry(limit.clone()).or_default()
     }
 
@@ -102,7 +102,7 @@ impl Report {
     }
 }
 
-impl Standing {
+impl ReportedFigures {
     /// Of two amounts, the smaller is the stricter.
     pub(crate) fn limit(&mut self, at_most: u64) {
         self.limit = Some(self.limit.map_or(at_most, |limit| limit.min(at_most)));

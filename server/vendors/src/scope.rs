@@ -2,12 +2,12 @@
 
 use tollgate_limiter::{CallLabel, LimitName};
 
-use crate::{Profile, Report, Sign};
+use crate::{Profile, RefusalPattern, Report};
 
 impl Profile {
     /// Sets the scope of a refusal. The limits that the response names decide, by their definitions in the preset: the resource
     /// may have other names for them. Without such limits, the last sign with a scope decides.
-    pub(crate) fn set_scope(&self, signs: &[&Sign], report: &mut Report) {
+    pub(crate) fn set_scope(&self, signs: &[&RefusalPattern], report: &mut Report) {
         // Signs go from the general to the particular.
         let last = signs
             .iter()

@@ -8,7 +8,7 @@ use tollgate_demo::{Scene, Tally};
 
 /// What all processes of the fleet are told.
 #[derive(Clone, Debug)]
-pub struct Terms {
+pub struct CrewSettings {
     /// The binary `crew`.
     pub program: PathBuf,
     /// The nodes of the cluster.
@@ -29,7 +29,7 @@ pub const WORKERS: u32 = 50;
 
 /// The fleet at work. Killed when it is dropped.
 pub struct Crews {
-    terms: Terms,
+    terms: CrewSettings,
     running: Vec<Crew>,
     started: u32,
 }
@@ -42,7 +42,7 @@ struct Crew {
 
 impl Crews {
     /// Starts the fleet; it comes up within one window of the vendor's.
-    pub fn start(terms: Terms) -> Crews {
+    pub fn start(terms: CrewSettings) -> Crews {
         let mut crews = Crews { terms, running: Vec::new(), started: 0 };
         for place in 0..CREWS {
             let crew = crews.spawn(place);
@@ -72,7 +72,7 @@ impl Crews {
     }
 
     fn spawn(&mut self, place: usize) -> Crew {
-        let Terms { program, nodes, url, scene, resource } = &self.terms;
+        let CrewSettings { program, nodes, url, scene, resource } = &self.terms;
         let vendor = scene.vendor.to_possible_value().expect("no vendor is hidden");
         let first = place as u32 * WORKERS;
         let consumer = format!("crew-{}", self.started);

@@ -16,7 +16,7 @@ use tollgate_e2e::{
     torture::{load::Asker, recorder::Recorder, way::Way},
 };
 use tollgate_limiter::{
-    Acquire, CallOutcome, PermitId, RequestId, ResourceName, ResourcePattern, Span, TokenId,
+    Acquire, CallOutcome, Nanos, PermitId, RequestId, ResourceName, ResourcePattern, TokenId,
 };
 use tollgate_sim::{
     check::{Verdict, isolation},
@@ -31,7 +31,7 @@ fn resource(tenant: u64) -> String {
 
 fn request(resource: &str, id: usize) -> Acquire {
     Acquire {
-        lease: Some(Span::from_secs(30)), // The same for both.
+        lease: Some(Nanos::from_secs(30)), // The same for both.
         request_id: RequestId::new(&id.to_string()).ok(),
         ..Acquire::new(ResourceName::new(resource).unwrap())
     }
@@ -62,7 +62,7 @@ async fn live(asker: Asker, tenant: u64, granted: Arc<Mutex<[Vec<PermitId>; 2]>>
     for round in 0..ROUNDS {
         if let Some(grant) = asker.acquire(&request(&resource(tenant), round)).await {
             granted.lock()[tenant as usize - 1].push(grant.permit);
-            asker.renew(grant.permit, Span::from_secs(30)).await;
+            asker.renew(grant.permit, Nanos::from_secs(30)).await;
             if round % 2 == 0 {
                 asker.release(grant.permit, CallOutcome::Ok).await;
             }
@@ -70,7 +70,7 @@ async fn live(asker: Asker, tenant: u64, granted: Arc<Mutex<[Vec<PermitId>; 2]>>
         asker.acquire(&request(&resource(other), round)).await;
         let foreign = granted.lock()[other as usize - 1].last().copied();
         for permit in foreign.into_iter().chain([PermitId(1 << 40)]) {
-            asker.renew(permit, Span::from_secs(30)).await;
+            asker.renew(permit, Nanos::from_secs(30)).await;
             asker.release(permit, CallOutcome::Ok).await;
         }
     }

@@ -45,7 +45,7 @@ fn is_same(known: &Entry, applied: &Applied<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::Rejection;
+    use tollgate_limiter::CommandError;
 
     use super::*;
 
@@ -58,7 +58,7 @@ mod tests {
         for other in [
             Applied { term: 2, ..same },
             Applied { digest: 8, ..same },
-            Applied { answers: &[Err(Rejection::ResourceNotFound)], ..same },
+            Applied { answers: &[Err(CommandError::ResourceNotFound)], ..same },
         ] {
             assert_ne!(first, testimony.entry(other));
             assert_eq!(first, testimony.entry(same));

@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use tollgate_limiter::{Called, PermitId, Span};
+use tollgate_limiter::{CallTarget, Nanos, PermitId};
 use tollgate_replica::{
-    call::{Call, CallNumber, MemberRefusal, PendingCall, Query, Refusal, Reply},
+    call::{Call, CallNumber, MemberRefusal, PendingCall, Query, ReplicaError, Reply},
     members::NodeId,
     replica::Event,
 };
@@ -99,7 +99,13 @@ impl World {
     }
 
     /// A call leaves for a node.
-    pub(super) fn send_call(&mut self, asker: Asker, node: NodeId, call: Call, patience: Span) -> CallNumber {
+    pub(super) fn send_call(
+        &mut self,
+        asker: Asker,
+        node: NodeId,
+        call: Call,
+        patience: Nanos,
+    ) -> CallNumber {
         self.calls.last += 1;
         let number = self.calls.last;
         let op = match (asker, &call) {
@@ -138,10 +144,10 @@ impl World {
         }
         if self.nodes.get(&node).is_none_or(|node| node.running.is_none()) {
             // Nobody listens there.
-            return self.send_answer(number, Err(Refusal::NoLeader));
+            return self.send_answer(number, Err(ReplicaError::NoLeader));
         }
         open.is_at_node = true;
-        if let Call::Query(Query::FeedbackRulesHere(Called::With(permit))) = &call {
+        if let Call::Query(Query::FeedbackRulesHere(CallTarget::With(permit))) = &call {
             open.reading = Some(*permit);
         }
         if let Some(op) = op {
@@ -151,7 +157,7 @@ impl World {
     }
 
     /// A node answers.
-    pub(super) fn answer(&mut self, number: CallNumber, result: Result<Reply, Refusal>) {
+    pub(super) fn answer(&mut self, number: CallNumber, result: Result<Reply, ReplicaError>) {
         let Some(open) = self.calls.open.get_mut(&number) else { return };
         open.is_at_node = false;
         let (node, is_lost) = (open.node, open.is_deaf);
@@ -178,13 +184,13 @@ impl World {
         }
     }
 
-    fn send_answer(&mut self, number: CallNumber, result: Result<Reply, Refusal>) {
+    fn send_answer(&mut self, number: CallNumber, result: Result<Reply, ReplicaError>) {
         let arrives_at = self.now + self.client_way();
         self.agenda.plan(arrives_at, Planned::Answer(number, Box::new(result)));
     }
 
     /// An answer arrives at its asker.
-    pub(super) fn deliver(&mut self, number: CallNumber, result: &Result<Reply, Refusal>) {
+    pub(super) fn deliver(&mut self, number: CallNumber, result: &Result<Reply, ReplicaError>) {
         let Some(open) = self.calls.open.remove(&number).filter(|open| open.is_awaited) else { return };
         self.trace.fold(&[self.now.0, 2, number, u64::from(result.is_ok())]);
         if let (Some(op), Some(reply)) = (open.op, history::Reply::of(result)) {
@@ -209,7 +215,7 @@ impl World {
                     );
                 }
                 self.operator.answered(result, &mut self.coverage);
-                self.agenda.plan(self.now + Span::from_millis(100), Planned::Operator);
+                self.agenda.plan(self.now + Nanos::from_millis(100), Planned::Operator);
             }
             Asker::Transport => {}
         }
@@ -282,7 +288,7 @@ impl World {
             if let Some(open) = self.calls.open.get_mut(&number) {
                 open.is_at_node = false;
             }
-            self.send_answer(number, Err(Refusal::OutcomeUnknown));
+            self.send_answer(number, Err(ReplicaError::OutcomeUnknown));
         }
     }
 
@@ -291,7 +297,7 @@ impl World {
         self.calls.open.get(&number).map(|open| open.node)
     }
 
-    fn client_way(&mut self) -> Span {
-        Span(self.random.between(100, 3_000) * 1_000)
+    fn client_way(&mut self) -> Nanos {
+        Nanos(self.random.between(100, 3_000) * 1_000)
     }
 }

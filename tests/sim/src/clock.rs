@@ -1,7 +1,7 @@
 //! Clocks that are wrong. A monotonic clock runs a little fast or slow, within a bound that the guarantees state; a wall
 //! clock may be wrong by hours, and jump, on one machine of a cluster.
 
-use tollgate_limiter::{Span, WallTime};
+use tollgate_limiter::{Nanos, WallTime};
 use tollgate_replica::clock::ClockReading;
 
 /// By how much monotonic clocks run fast or slow at most, in millionths: what NTP corrects a healthy oscillator by.
@@ -14,20 +14,20 @@ const BEGINNING_NS: i64 = 1_750_000_000_000_000_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     // The monotonic clock showed `shown` at the real time `at`, and has run at this rate since.
-    at: Span,
-    shown: Span,
+    at: Nanos,
+    shown: Nanos,
     rate_ppm: i64,
     wall_error_ns: i64,
 }
 
 impl Clock {
     /// A process starts: monotonic time begins anew, the machine's rate and wall clock stay.
-    pub fn restart(&mut self, now: Span) {
-        (self.at, self.shown) = (now, Span::ZERO);
+    pub fn restart(&mut self, now: Nanos) {
+        (self.at, self.shown) = (now, Nanos::ZERO);
     }
 
     /// From now on the monotonic clock runs so much faster (slower, if negative) than real time.
-    pub fn drift(&mut self, now: Span, rate_ppm: i64) {
+    pub fn drift(&mut self, now: Nanos, rate_ppm: i64) {
         (self.at, self.shown) = (now, self.monotonic(now));
         self.rate_ppm = rate_ppm;
     }
@@ -38,16 +38,16 @@ impl Clock {
     }
 
     /// What the clocks show.
-    pub fn read(&self, now: Span) -> ClockReading {
+    pub fn read(&self, now: Nanos) -> ClockReading {
         let true_ns = BEGINNING_NS.saturating_add_unsigned(now.0);
         ClockReading { monotonic: self.monotonic(now), wall: WallTime(true_ns + self.wall_error_ns) }
     }
 
-    fn monotonic(&self, now: Span) -> Span {
+    fn monotonic(&self, now: Nanos) -> Nanos {
         let elapsed = now.0.saturating_sub(self.at.0);
         // Worlds last minutes: their nanoseconds are far from overflowing when multiplied by a rate.
         let error = (elapsed as i64) * self.rate_ppm / 1_000_000;
-        Span(self.shown.0 + elapsed.saturating_add_signed(error))
+        Nanos(self.shown.0 + elapsed.saturating_add_signed(error))
     }
 }
 
@@ -58,19 +58,19 @@ mod tests {
     #[test]
     fn a_fast_clock_gains_and_goes_on_from_where_it_is() {
         let mut clock = Clock::default();
-        clock.restart(Span::from_secs(10));
-        clock.drift(Span::from_secs(10), 500);
-        assert_eq!(clock.read(Span::from_secs(20)).monotonic, Span::from_millis(10_005));
-        clock.drift(Span::from_secs(20), 0);
-        assert_eq!(clock.read(Span::from_secs(21)).monotonic, Span::from_millis(11_005));
+        clock.restart(Nanos::from_secs(10));
+        clock.drift(Nanos::from_secs(10), 500);
+        assert_eq!(clock.read(Nanos::from_secs(20)).monotonic, Nanos::from_millis(10_005));
+        clock.drift(Nanos::from_secs(20), 0);
+        assert_eq!(clock.read(Nanos::from_secs(21)).monotonic, Nanos::from_millis(11_005));
     }
 
     #[test]
     fn a_jump_of_the_wall_clock_leaves_monotonic_time_alone() {
         let mut clock = Clock::default();
-        let before = clock.read(Span::from_secs(1));
+        let before = clock.read(Nanos::from_secs(1));
         clock.set_wall_error(-3_600_000);
-        let after = clock.read(Span::from_secs(1));
+        let after = clock.read(Nanos::from_secs(1));
         assert_eq!(after.monotonic, before.monotonic);
         assert_eq!(before.wall.0 - after.wall.0, 3_600_000_000_000);
     }

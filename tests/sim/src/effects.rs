@@ -2,7 +2,7 @@
 
 use protobuf::Message as _;
 use raft::eraftpb::Message;
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_replica::{
     call::{Call, CallNumber},
     handle::PeerEvent,
@@ -52,7 +52,7 @@ impl World {
                 if let Some(node) = self.nodes.get_mut(&id) {
                     node.disk.begin_snapshot(machine.index(), sealed.into());
                 }
-                let takes = Span::from_millis(self.random.between(1, 60));
+                let takes = Nanos::from_millis(self.random.between(1, 60));
                 self.agenda.plan(self.now + takes, Planned::SnapshotSaved(process, machine.index()));
             }
             Effect::Reply { caller: TRANSFER, .. } => self.transfer_was_answered(id),
@@ -126,7 +126,7 @@ impl World {
         if self.random.chance(50)
             && let Some(process) = self.process(from)
         {
-            self.agenda.plan(self.now + Span(1_000), Planned::Report(process, PeerEvent::Unreachable(to)));
+            self.agenda.plan(self.now + Nanos(1_000), Planned::Report(process, PeerEvent::Unreachable(to)));
         }
     }
 
@@ -152,7 +152,7 @@ impl World {
             message.mut_snapshot().data = bytes;
             self.send(process.id, to, SNAPSHOT_WAY_MS, PeerMessage::Message(Box::new(message)))
         });
-        let heard_at = self.now + Span::from_millis(2 * SNAPSHOT_WAY_MS);
+        let heard_at = self.now + Nanos::from_millis(2 * SNAPSHOT_WAY_MS);
         self.agenda.plan(heard_at, Planned::Report(process, PeerEvent::SnapshotSent { to, delivered }));
     }
 
@@ -217,7 +217,7 @@ impl World {
             running.replica.is_serving() && member.is_some_and(|member| member.incarnation.is_none());
         if let Some(node) = self.nodes.get(&id).filter(|_| is_new) {
             let call = Call::RegisterIncarnation { id, incarnation: node.incarnation };
-            self.send_call(Asker::Transport, at, call, Span::from_secs(1));
+            self.send_call(Asker::Transport, at, call, Nanos::from_secs(1));
         }
     }
 
@@ -231,10 +231,10 @@ impl World {
     }
 
     fn begin_sync(&mut self, process: Process) {
-        let takes = Span(self.random.between(30, self.scenario.sync_us_max) * 1_000);
+        let takes = Nanos(self.random.between(30, self.scenario.sync_us_max) * 1_000);
         let Some(node) = self.nodes.get_mut(&process.id) else { return };
         let (slow_until, delay) = node.slow_until;
-        let delay = if self.now < slow_until { delay } else { Span::ZERO };
+        let delay = if self.now < slow_until { delay } else { Nanos::ZERO };
         if node.disk.begin_sync() {
             self.agenda.plan(self.now + takes + delay, Planned::Synced(process));
         }
@@ -250,7 +250,7 @@ impl World {
             }
             Err(fatal) => {
                 self.end(process.id, Err(fatal));
-                let down = Span::from_millis(self.random.between(100, 3_000));
+                let down = Nanos::from_millis(self.random.between(100, 3_000));
                 self.agenda.plan(self.now + down, Planned::Start(process.id));
             }
         }

@@ -1,19 +1,19 @@
 //! How a world stands when it ends, for the checkers that compare.
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
-use crate::history::{Ending, Held, Standing};
+use crate::history::{Ending, Held, NodePosition};
 
 use super::{workload, world::World};
 
 impl World {
     /// Where the members stand that run.
-    pub(super) fn standings(&self) -> Vec<Standing> {
+    pub(super) fn standings(&self) -> Vec<NodePosition> {
         let members = self.members();
         let running = self.nodes.iter().filter(|(id, _)| members.by_id.contains_key(id));
         let standings = running.filter_map(|(id, node)| {
             let machine = node.running.as_ref()?.replica.machine();
-            Some(Standing { at: self.now, node: *id, index: machine.index(), digest: machine.digest() })
+            Some(NodePosition { at: self.now, node: *id, index: machine.index(), digest: machine.digest() })
         });
         standings.collect()
     }
@@ -21,7 +21,7 @@ impl World {
     /// What is left when the run ends.
     pub(super) fn ending(&self) -> Ending {
         let healed_at =
-            self.is_healed.then(|| Span::from_millis(self.scenario.healed_at_ms.unwrap_or_default()));
+            self.is_healed.then(|| Nanos::from_millis(self.scenario.healed_at_ms.unwrap_or_default()));
         Ending { at: self.now, healed_at, held: self.held(), nodes: self.standings() }
     }
 

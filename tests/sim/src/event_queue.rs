@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 /// Things to come.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct EventQueue<T> {
 /// By time, and then by number. Numbers are unique, so the place decides nothing.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Item {
-    at: Span,
+    at: Nanos,
     number: u64,
     place: usize,
 }
@@ -30,7 +30,7 @@ impl<T> EventQueue<T> {
     }
 
     /// Plans something.
-    pub fn plan(&mut self, at: Span, what: T) {
+    pub fn plan(&mut self, at: Nanos, what: T) {
         self.planned += 1;
         let place = match self.vacant.pop() {
             Some(place) => {
@@ -46,7 +46,7 @@ impl<T> EventQueue<T> {
     }
 
     /// The next thing, if it happens until `end`, and when.
-    pub fn next_until(&mut self, end: Span) -> Option<(Span, T)> {
+    pub fn next_until(&mut self, end: Nanos) -> Option<(Nanos, T)> {
         self.heap.peek().filter(|Reverse(item)| item.at <= end)?;
         let Reverse(Item { at, place, .. }) = self.heap.pop()?;
         self.vacant.push(place);
@@ -68,13 +68,13 @@ mod tests {
     fn things_happen_by_time_and_then_as_they_were_planned() {
         let mut agenda = EventQueue::new();
         for (at, what) in [(5, "c"), (3, "a"), (5, "d"), (3, "b"), (9, "late")] {
-            agenda.plan(Span(at), what);
+            agenda.plan(Nanos(at), what);
         }
-        let happened: Vec<_> = std::iter::from_fn(|| agenda.next_until(Span(5))).collect();
-        assert_eq!(happened, [(Span(3), "a"), (Span(3), "b"), (Span(5), "c"), (Span(5), "d")]);
+        let happened: Vec<_> = std::iter::from_fn(|| agenda.next_until(Nanos(5))).collect();
+        assert_eq!(happened, [(Nanos(3), "a"), (Nanos(3), "b"), (Nanos(5), "c"), (Nanos(5), "d")]);
         // In a place that has become vacant.
-        agenda.plan(Span(7), "next");
-        assert_eq!(agenda.next_until(Span(9)), Some((Span(7), "next")));
-        assert_eq!(agenda.next_until(Span(9)), Some((Span(9), "late")));
+        agenda.plan(Nanos(7), "next");
+        assert_eq!(agenda.next_until(Nanos(9)), Some((Nanos(7), "next")));
+        assert_eq!(agenda.next_until(Nanos(9)), Some((Nanos(9), "late")));
     }
 }

@@ -86,8 +86,8 @@ impl World {
         }
     }
 
-    pub(super) fn after(&self, ms: u64) -> Span {
-        self.now + Span::from_millis(ms)
+    pub(super) fn after(&self, ms: u64) -> Nanos {
+        self.now + Nanos::from_millis(ms)
     }
 
     fn order(&mut self, order: Order) {
@@ -130,7 +130,7 @@ impl World {
         self.cut_off(id, until, from, to);
     }
 
-    pub(super) fn cut_off(&mut self, id: NodeId, until: Span, from: bool, to: bool) {
+    pub(super) fn cut_off(&mut self, id: NodeId, until: Nanos, from: bool, to: bool) {
         for other in self.nodes.keys().copied().filter(|other| *other != id) {
             if from {
                 self.network.cut(id, other, until);
@@ -144,7 +144,7 @@ impl World {
     fn slow_disk(&mut self, whom: Target, lasts: u64, delay: u64) {
         let until = self.after(lasts);
         if let Some((_, node)) = self.victim(whom) {
-            node.slow_until = (until, Span::from_millis(delay));
+            node.slow_until = (until, Nanos::from_millis(delay));
             self.coverage.hit("slow disk");
         }
     }
@@ -286,7 +286,7 @@ impl World {
                 self.order(Order::Define(Box::new(workload::resource(resource, seed))));
             }
             Fault::Pause { resource, lasts } => {
-                let pause = Pause { left: Some(Span::from_millis(lasts)), reason: Label::default() };
+                let pause = Pause { left: Some(Nanos::from_millis(lasts)), reason: Label::default() };
                 let resource = workload::resource_name(resource);
                 let order = PauseResource { resource, key: Label::default(), pause };
                 self.order(Order::Command(Command::PauseResource(order)));

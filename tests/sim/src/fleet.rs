@@ -64,22 +64,22 @@ pub struct Worker {
 pub struct Job {
     request: Acquire,
     /// How long it waits for its turn.
-    pub max_wait: Span,
+    pub max_wait: Nanos,
     /// It calls a vendor with the permit, and says what that answered.
     pub calls_vendor: bool,
 }
 
 /// What follows from chance about an account with a vendor.
-struct Terms {
+struct AccountSettings {
     window: SlidingWindow,
-    tolerance: Span,
+    tolerance: Nanos,
     keys: Vec<Label>,
     /// What the workers want of the limit, in percent.
     load: u64,
-    max_wait: Span,
+    max_wait: Nanos,
     says_when: bool,
     /// How long the vendor takes to answer, at most.
-    takes: Span,
+    takes: Nanos,
 }
 
 impl Fleet {
@@ -103,7 +103,7 @@ impl Fleet {
         if self.account == Account::TwoLimits {
             return two_limits(number);
         }
-        let Terms { window, tolerance, keys, .. } = self.terms();
+        let AccountSettings { window, tolerance, keys, .. } = self.terms();
         let bucket = TokenBucket {
             capacity: window.amount,
             refill_amount: window.amount,
@@ -118,7 +118,7 @@ impl Fleet {
         Resource {
             keys,
             dispatch_tolerance: tolerance,
-            settle_within: Span::from_secs(60),
+            settle_within: Nanos::from_secs(60),
             feedback: Box::new(feedback),
             ..with_limits(number, limits)
         }
@@ -128,11 +128,11 @@ impl Fleet {
     pub fn hurried(&self, number: usize) -> Resource {
         let mut resource = self.definition(number);
         let SlidingWindow { amount, period, .. } = self.terms().window;
-        let period = Span(period.0 / 5);
+        let period = Nanos(period.0 / 5);
         let burst =
             limit("burst", LimitKind::SlidingWindow(SlidingWindow { amount, period, resolution: 10 }));
         resource.limits.push(burst);
-        resource.dispatch_tolerance = Span(period.0 / 20);
+        resource.dispatch_tolerance = Nanos(period.0 / 20);
         resource
     }
 
@@ -141,7 +141,7 @@ impl Fleet {
         if self.account == Account::TwoLimits {
             return self.callers_of_two_limits(number);
         }
-        let Terms { window, load, max_wait, takes, .. } = self.terms();
+        let AccountSettings { window, load, max_wait, takes, .. } = self.terms();
         let period_ms = window.period.0 / 1_000_000;
         // They pause for one and a half times as long on average.
         let pause_ms = WORKERS * period_ms * 100 / (load * window.amount * 3 / 2);
@@ -157,8 +157,8 @@ impl Fleet {
 
     /// The vendor, if the fleet tells what it answers. Its windows are a little shorter, by more than clocks differ.
     pub fn vendor(&self) -> Option<Vendor> {
-        let Terms { window: SlidingWindow { amount, period, .. }, says_when, .. } = self.terms();
-        let vendor = Vendor::new(amount, Span(period.0 - period.0 / 100));
+        let AccountSettings { window: SlidingWindow { amount, period, .. }, says_when, .. } = self.terms();
+        let vendor = Vendor::new(amount, Nanos(period.0 - period.0 / 100));
         match self.account {
             Account::TwoLimits => None,
             Account::Private => Some(vendor.that_says_what_is_left()),
@@ -172,30 +172,30 @@ impl Fleet {
         }
     }
 
-    fn terms(&self) -> Terms {
+    fn terms(&self) -> AccountSettings {
         let mut random = Random::new(self.seed, "terms");
         // Where figures are to be believed, each comes before the next grant, and many come in a period.
         let (periods, tolerances, part) = match self.account {
             Account::Shared => ([8_000, 8_000], [80, 80, 80], 80),
             _ => ([2_000, 4_000], [20, 8, 3], 6),
         };
-        let period = Span::from_millis(*random.pick(&periods));
+        let period = Nanos::from_millis(*random.pick(&periods));
         let (amount, resolution) = (random.between(6, 16), *random.pick(&[10, 20]));
-        Terms {
+        AccountSettings {
             window: SlidingWindow { amount, period, resolution },
-            tolerance: Span(period.0 / *random.pick(&tolerances)),
+            tolerance: Nanos(period.0 / *random.pick(&tolerances)),
             keys: (0..*random.pick(&[0, 2])).map(key).collect(),
             load: *random.pick(&[70, 160]),
-            max_wait: Span::from_millis(*random.pick(&[0, 1_500])),
+            max_wait: Nanos::from_millis(*random.pick(&[0, 1_500])),
             says_when: random.chance(300),
-            takes: Span(period.0 / part),
+            takes: Nanos(period.0 / part),
         }
     }
 
     fn callers_of_two_limits(&self, number: usize) -> Vec<Worker> {
         let mut random = Random::new(self.seed, "callers");
         let worker = |request, max_wait, pause_ms| Worker {
-            job: Job { request, max_wait: Span::from_millis(max_wait), calls_vendor: false },
+            job: Job { request, max_wait: Nanos::from_millis(max_wait), calls_vendor: false },
             temper: ClientBehaviour::diligent(pause_ms, 20),
         };
         let of_one = [("read", "crm/a"), ("read", "crm/b"), ("write", "sales/a"), ("write", "sales/b")];
@@ -223,12 +223,12 @@ impl Job {
 /// Five a second of each, and about nine are wanted.
 fn two_limits(number: usize) -> Resource {
     let of = |name: &str, operation: &str| {
-        let refill_period = Span::from_secs(1);
+        let refill_period = Nanos::from_secs(1);
         let bucket = TokenBucket { capacity: 5, refill_amount: 5, refill_period };
         let operations = vec![label(operation), label("copy")];
         Limit { operations, ..limit(name, LimitKind::TokenBucket(bucket)) }
     };
-    let queueing = Queueing { ageing: Span::from_secs(2), ..Queueing::default() };
+    let queueing = Queueing { ageing: Nanos::from_secs(2), ..Queueing::default() };
     Resource { queueing, ..with_limits(number, vec![of("reads", "read"), of("writes", "write")]) }
 }
 

@@ -2,7 +2,7 @@
 //! the leader before comes again at the next one, and no wake-up may be lost by that.
 
 use serde::{Deserialize, Serialize};
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_replica::{
     call::{Call, CallNumber, PendingCall},
     members::NodeId,
@@ -27,7 +27,7 @@ const ASKED_AFTER_MS: [(Handover, u64); 2] = [(Handover::Transfer, 11_000), (Han
 const LATER_MS_MAX: u64 = 1_500;
 
 /// How long to wait for a leader that can be asked.
-const PAUSE: Span = Span::from_millis(100);
+const PAUSE: Nanos = Nanos::from_millis(100);
 
 /// What the leader is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,14 +61,14 @@ pub fn draw(seed: u64, healed_at_ms: u64) -> Vec<PlannedHandover> {
 
 /// A leader that was asked to go.
 pub(super) struct Leaving {
-    asked_at: Span,
+    asked_at: Nanos,
     term: u64,
 }
 
 impl World {
     pub(super) fn plan_handovers(&mut self) {
         for PlannedHandover { at_ms, handover } in &self.scenario.handovers {
-            let at = Span::from_millis(*at_ms).max(self.now);
+            let at = Nanos::from_millis(*at_ms).max(self.now);
             self.agenda.plan(at, Planned::HandOver(*handover));
         }
     }
@@ -138,11 +138,11 @@ mod tests {
                 assert!(scenario.handovers.is_empty());
                 continue;
             };
-            let compared_at = Span::from_millis(healed_at_ms) + WELL_AFTER;
-            let quiet_from = Span::from_millis(scenario.quiet_from_ms());
+            let compared_at = Nanos::from_millis(healed_at_ms) + WELL_AFTER;
+            let quiet_from = Nanos::from_millis(scenario.quiet_from_ms());
             let asked_at: Vec<_> =
-                scenario.handovers.iter().map(|planned| Span::from_millis(planned.at_ms)).collect();
-            assert!(asked_at.len() == 2 && asked_at[0] + Span::from_secs(2) <= asked_at[1]);
+                scenario.handovers.iter().map(|planned| Nanos::from_millis(planned.at_ms)).collect();
+            assert!(asked_at.len() == 2 && asked_at[0] + Nanos::from_secs(2) <= asked_at[1]);
             assert!(compared_at < asked_at[0] && asked_at[1] < quiet_from);
         }
     }

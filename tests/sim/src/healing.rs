@@ -1,7 +1,7 @@
 //! Nothing fails any more: everything is mended, and some time later the members are compared. What happens then is in
 //! [`super::handovers`].
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_replica::replica::Event;
 
 use crate::history::Comparison;
@@ -12,17 +12,17 @@ use super::{
 };
 
 /// How long after healing a cluster must be well.
-pub(super) const WELL_AFTER: Span = Span::from_secs(10);
+pub(super) const WELL_AFTER: Nanos = Nanos::from_secs(10);
 
 /// How long before that it is noted what has been applied, while clients go on asking. A follower that has lost a message is
 /// there again after a few heartbeats, of 100 ms each. What takes longest is nothing that fails: a rolling restart that began
 /// before healing may ask the leader to go right then. Should the message be lost that makes another voter stand for election,
 /// it stops after a second, and somebody else stands within another one; that may take a second round.
-const CATCHING_UP: Span = Span::from_secs(4);
+const CATCHING_UP: Nanos = Nanos::from_secs(4);
 
 /// How far the furthest member was.
 pub(super) struct Progress {
-    noted_at: Span,
+    noted_at: Nanos,
     index: u64,
     // The processes of all members.
     processes: Vec<Process>,
@@ -38,7 +38,7 @@ impl World {
         for id in ids {
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.frozen_until = self.now;
-                node.slow_until = (self.now, Span::ZERO);
+                node.slow_until = (self.now, Nanos::ZERO);
                 node.disk.mend();
             }
             self.handle(id, Event::DiskSpace { low: false });

@@ -13,11 +13,13 @@ use std::{
     sync::Arc,
 };
 
-use tollgate_limiter::{Command, CommandResult, ResourceName, ResourcePattern, Rules, Span, Stamp, TokenId};
+use tollgate_limiter::{
+    Command, CommandResult, LogVersion, Nanos, ResourceName, ResourcePattern, Stamp, TokenId,
+};
 use tollgate_replica::{call, members::NodeId};
 
 pub use self::{
-    standing::{Comparison, Ending, Held, Interregnum, Standing},
+    standing::{Comparison, Ending, Held, Interregnum, NodePosition},
     vendor_calls::{Reading, VendorCall},
 };
 use crate::fleet::Account;
@@ -48,9 +50,9 @@ pub struct History {
     /// What nodes applied, in the order in which it happened; empty where nobody can look inside.
     pub applied: Vec<Applied>,
     /// Where nodes stood when they took a state over from a snapshot.
-    pub restored: Vec<Standing>,
+    pub restored: Vec<NodePosition>,
     /// When leaders proposed entries, by index and term; empty where nobody can look inside.
-    pub proposed: BTreeMap<(u64, u64), Span>,
+    pub proposed: BTreeMap<(u64, u64), Nanos>,
     /// Who led in which term; empty where nobody can look inside.
     pub led: BTreeSet<(u64, NodeId)>,
     /// When leaders that were asked to go after healing had no successor yet, in order; empty where nobody can look inside.
@@ -83,7 +85,7 @@ impl Bearer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// Real time since the beginning of the run.
-    pub at: Span,
+    pub at: Nanos,
     /// Of which operation.
     pub op: OpId,
     /// What.
@@ -124,24 +126,24 @@ pub struct Call {
     /// 0 or 1 for the first try; retries carry the same request id.
     pub attempt: u32,
     /// How long it may wait for its turn, earlier tries included.
-    pub max_wait: Span,
+    pub max_wait: Nanos,
     /// How long ago its first try was asked, as its client says.
-    pub waited_for: Span,
+    pub waited_for: Nanos,
 }
 
 impl Call {
     /// A first try that does not wait.
     pub fn new(command: Command) -> Call {
-        Call { command, attempt: 1, max_wait: Span::ZERO, waited_for: Span::ZERO }
+        Call { command, attempt: 1, max_wait: Nanos::ZERO, waited_for: Nanos::ZERO }
     }
 
     /// How long it has waited before, as far as that is believed.
-    pub fn waited_before(&self) -> Span {
+    pub fn waited_before(&self) -> Nanos {
         self.waited_for.min(self.max_wait)
     }
 
     /// How long it may wait yet.
-    pub fn patience(&self) -> Span {
+    pub fn patience(&self) -> Nanos {
         self.max_wait.saturating_sub(self.waited_for)
     }
 }
@@ -160,12 +162,12 @@ pub enum Reply {
 
 impl Reply {
     /// A replica's answer to a command; none for what is no answer to a command.
-    pub fn of(result: &Result<call::Reply, call::Refusal>) -> Option<Reply> {
-        use call::Refusal;
+    pub fn of(result: &Result<call::Reply, call::ReplicaError>) -> Option<Reply> {
+        use call::ReplicaError;
         match result {
             Ok(call::Reply::Command { result: answer, .. }) => Some(Reply::Command((**answer).clone())),
             Ok(_) => None,
-            Err(Refusal::OutcomeUnknown | Refusal::DeadlineExceeded) => Some(Reply::Unknown),
+            Err(ReplicaError::OutcomeUnknown | ReplicaError::DeadlineExceeded) => Some(Reply::Unknown),
             Err(_) => Some(Reply::NotDone),
         }
     }
@@ -182,7 +184,7 @@ pub struct Entry {
     /// first, a change of the members.
     pub stamp: Option<Stamp>,
     /// By which it was applied.
-    pub rules: Rules,
+    pub rules: LogVersion,
     /// What it carries.
     pub commands: Vec<Command>,
     /// One a command.
@@ -195,7 +197,7 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub struct Applied {
     /// Real time.
-    pub at: Span,
+    pub at: Nanos,
     /// Which node.
     pub node: NodeId,
     /// What.
@@ -210,34 +212,34 @@ impl History {
     }
 
     /// A client asks.
-    pub fn invoke(&mut self, at: Span, client: ClientId, call: Call) -> OpId {
+    pub fn invoke(&mut self, at: Nanos, client: ClientId, call: Call) -> OpId {
         self.operations += 1;
         self.note(at, self.operations, EventKind::Invoke { client, call });
         self.operations
     }
 
     /// A node took the call in.
-    pub fn arrive(&mut self, at: Span, op: OpId, node: NodeId) {
+    pub fn arrive(&mut self, at: Nanos, op: OpId, node: NodeId) {
         self.note(at, op, EventKind::Arrive { node });
     }
 
     /// A node that holds the call learns that nobody waits for its answer any more.
-    pub fn leave(&mut self, at: Span, op: OpId, node: NodeId) {
+    pub fn leave(&mut self, at: Nanos, op: OpId, node: NodeId) {
         self.note(at, op, EventKind::Leave { node });
     }
 
     /// The client is answered.
-    pub fn reply(&mut self, at: Span, op: OpId, reply: Reply) {
+    pub fn reply(&mut self, at: Nanos, op: OpId, reply: Reply) {
         self.note(at, op, EventKind::Reply(reply));
     }
 
     /// The client has crashed, or does not want the answer any more.
-    pub fn gone(&mut self, at: Span, op: OpId) {
+    pub fn gone(&mut self, at: Nanos, op: OpId) {
         self.note(at, op, EventKind::Gone);
     }
 
     /// A node applied an entry. Equal entries are kept once.
-    pub fn apply(&mut self, at: Span, node: NodeId, entry: impl Into<Arc<Entry>>) {
+    pub fn apply(&mut self, at: Nanos, node: NodeId, entry: impl Into<Arc<Entry>>) {
         let entry: Arc<Entry> = entry.into();
         let known =
             self.latest.get(&entry.index).filter(|known| Arc::ptr_eq(known, &entry) || **known == entry);
@@ -247,7 +249,7 @@ impl History {
     }
 
     /// A leader proposed an entry.
-    pub fn propose(&mut self, at: Span, index: u64, term: u64) {
+    pub fn propose(&mut self, at: Nanos, index: u64, term: u64) {
         self.proposed.entry((index, term)).or_insert(at);
     }
 
@@ -257,11 +259,11 @@ impl History {
     }
 
     /// A node's state is that of a snapshot from now on.
-    pub fn restore(&mut self, standing: Standing) {
+    pub fn restore(&mut self, standing: NodePosition) {
         self.restored.push(standing);
     }
 
-    fn note(&mut self, at: Span, op: OpId, kind: EventKind) {
+    fn note(&mut self, at: Nanos, op: OpId, kind: EventKind) {
         self.events.push(Event { at, op, kind });
     }
 }
@@ -330,20 +332,20 @@ pub struct Operation<'a> {
     /// Who asked.
     pub client: ClientId,
     /// When.
-    pub invoked_at: Span,
+    pub invoked_at: Nanos,
     /// What.
     pub call: &'a Call,
     /// When which node took it in.
-    pub arrivals: Vec<(Span, NodeId)>,
+    pub arrivals: Vec<(Nanos, NodeId)>,
     /// When the node that holds it learned that nobody waits any more.
-    pub left: Option<(Span, NodeId)>,
+    pub left: Option<(Nanos, NodeId)>,
     /// The reply and when it came; no reply when the client was gone by then; absent when neither came to pass.
-    pub end: Option<(Span, Option<&'a Reply>)>,
+    pub end: Option<(Nanos, Option<&'a Reply>)>,
 }
 
 impl<'a> Operation<'a> {
     /// The limiter's answer and when it came.
-    pub fn answer(&self) -> Option<(Span, &'a CommandResult)> {
+    pub fn answer(&self) -> Option<(Nanos, &'a CommandResult)> {
         match self.end {
             Some((at, Some(Reply::Command(answer)))) => Some((at, answer)),
             _ => None,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 use tollgate_replica::members::NodeId;
 
 use super::random::Random;
@@ -32,15 +32,15 @@ const STORM_PERMILLE: u64 = 200;
 #[derive(Debug)]
 pub struct Network {
     weather: Weather,
-    storm_until: Span,
+    storm_until: Nanos,
     random: Random,
     links: BTreeMap<(NodeId, NodeId), Link>,
 }
 
 #[derive(Debug, Default)]
 struct Link {
-    cut_until: Span,
-    last_arrival: Span,
+    cut_until: Nanos,
+    last_arrival: Nanos,
 }
 
 /// When a message arrives.
@@ -51,19 +51,19 @@ pub enum Delivery {
     /// Never: the link is cut, and the sender's side may notice.
     Cut,
     /// Once.
-    Once(Span),
+    Once(Nanos),
     /// Twice.
-    Twice(Span, Span),
+    Twice(Nanos, Nanos),
 }
 
 impl Network {
     /// A network in which nothing is cut.
     pub fn new(weather: Weather, random: Random) -> Network {
-        Network { weather, storm_until: Span::ZERO, random, links: BTreeMap::new() }
+        Network { weather, storm_until: Nanos::ZERO, random, links: BTreeMap::new() }
     }
 
     /// A message leaves; `size_ms` is what its size adds to the way.
-    pub fn send(&mut self, now: Span, from: NodeId, to: NodeId, size_ms: u64) -> Delivery {
+    pub fn send(&mut self, now: Nanos, from: NodeId, to: NodeId, size_ms: u64) -> Delivery {
         let stormy = if now < self.storm_until { STORM_PERMILLE } else { 0 };
         let (lost, repeated) = (self.weather.lost_permille, self.weather.repeated_permille);
         if self.is_cut(now, from, to) {
@@ -80,17 +80,17 @@ impl Network {
     }
 
     /// Whether nothing gets from here to there.
-    pub fn is_cut(&self, now: Span, from: NodeId, to: NodeId) -> bool {
+    pub fn is_cut(&self, now: Nanos, from: NodeId, to: NodeId) -> bool {
         self.links.get(&(from, to)).is_some_and(|link| now < link.cut_until)
     }
 
     /// Whether nothing gets from one of these nodes to another of them.
-    pub fn is_cut_among(&self, now: Span, is_meant: impl Fn(NodeId) -> bool) -> bool {
+    pub fn is_cut_among(&self, now: Nanos, is_meant: impl Fn(NodeId) -> bool) -> bool {
         self.links.iter().any(|((from, to), link)| now < link.cut_until && is_meant(*from) && is_meant(*to))
     }
 
     /// Nothing gets from here to there until then.
-    pub fn cut(&mut self, from: NodeId, to: NodeId, until: Span) {
+    pub fn cut(&mut self, from: NodeId, to: NodeId, until: Nanos) {
         let link = self.links.entry((from, to)).or_default();
         link.cut_until = link.cut_until.max(until);
     }
@@ -98,23 +98,23 @@ impl Network {
     /// Mends every link of a node.
     pub fn mend(&mut self, id: NodeId) {
         let own = self.links.iter_mut().filter(|((from, to), _)| *from == id || *to == id);
-        own.for_each(|(_, link)| link.cut_until = Span::ZERO);
+        own.for_each(|(_, link)| link.cut_until = Nanos::ZERO);
     }
 
     /// Until then, much is lost and repeated.
-    pub fn storm(&mut self, until: Span) {
+    pub fn storm(&mut self, until: Nanos) {
         self.storm_until = self.storm_until.max(until);
     }
 
     /// Mends every link.
     pub fn heal(&mut self) {
-        self.storm_until = Span::ZERO;
-        self.links.values_mut().for_each(|link| link.cut_until = Span::ZERO);
+        self.storm_until = Nanos::ZERO;
+        self.links.values_mut().for_each(|link| link.cut_until = Nanos::ZERO);
     }
 
-    fn arrival(&mut self, now: Span, from: NodeId, to: NodeId, size_ms: u64) -> Span {
+    fn arrival(&mut self, now: Nanos, from: NodeId, to: NodeId, size_ms: u64) -> Nanos {
         let way_us = self.random.between(self.weather.delay_us_min, self.weather.delay_us_max);
-        let mut arrival = now + Span(way_us * 1_000) + Span::from_millis(size_ms);
+        let mut arrival = now + Nanos(way_us * 1_000) + Nanos::from_millis(size_ms);
         if !self.weather.reorders {
             let link = self.links.entry((from, to)).or_default();
             arrival = arrival.max(link.last_arrival);
@@ -143,16 +143,16 @@ mod tests {
     #[test]
     fn a_cut_goes_one_way_and_ends() {
         let mut network = network(FAIR);
-        network.cut(1, 2, Span::from_millis(5));
-        assert_eq!(network.send(Span::ZERO, 1, 2, 0), Delivery::Cut);
-        assert!(matches!(network.send(Span::ZERO, 2, 1, 0), Delivery::Once(_)));
-        assert!(matches!(network.send(Span::from_millis(5), 1, 2, 0), Delivery::Once(_)));
-        network.cut(1, 2, Span::from_millis(9));
-        assert!(network.is_cut_among(Span::from_millis(6), |id| id < 3));
-        assert!(!network.is_cut_among(Span::from_millis(6), |id| id != 2), "it is the link of another node");
+        network.cut(1, 2, Nanos::from_millis(5));
+        assert_eq!(network.send(Nanos::ZERO, 1, 2, 0), Delivery::Cut);
+        assert!(matches!(network.send(Nanos::ZERO, 2, 1, 0), Delivery::Once(_)));
+        assert!(matches!(network.send(Nanos::from_millis(5), 1, 2, 0), Delivery::Once(_)));
+        network.cut(1, 2, Nanos::from_millis(9));
+        assert!(network.is_cut_among(Nanos::from_millis(6), |id| id < 3));
+        assert!(!network.is_cut_among(Nanos::from_millis(6), |id| id != 2), "it is the link of another node");
         network.mend(2);
-        assert!(!network.is_cut_among(Span::from_millis(6), |_| true));
-        assert!(!network.is_cut(Span::from_millis(6), 1, 2));
+        assert!(!network.is_cut_among(Nanos::from_millis(6), |_| true));
+        assert!(!network.is_cut(Nanos::from_millis(6), 1, 2));
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         let overtaken = |weather: Weather| {
             let mut network = network(weather);
             let arrivals: Vec<_> = (0..200)
-                .map(|us| match network.send(Span(us * 1_000), 1, 2, 0) {
+                .map(|us| match network.send(Nanos(us * 1_000), 1, 2, 0) {
                     Delivery::Once(at) => at,
                     other => panic!("{other:?}"),
                 })
@@ -174,8 +174,8 @@ mod tests {
     #[test]
     fn a_storm_loses_and_repeats() {
         let mut network = network(FAIR);
-        network.storm(Span::from_secs(1));
-        let sent: Vec<_> = (0..500).map(|_| network.send(Span::ZERO, 1, 2, 0)).collect();
+        network.storm(Nanos::from_secs(1));
+        let sent: Vec<_> = (0..500).map(|_| network.send(Nanos::ZERO, 1, 2, 0)).collect();
         assert!(sent.iter().filter(|delivery| **delivery == Delivery::Lost).count() > 50);
         assert!(sent.iter().filter(|delivery| matches!(delivery, Delivery::Twice(..))).count() > 50);
     }

@@ -5,7 +5,7 @@ use std::sync::{
     mpsc::{Receiver, channel},
 };
 
-use tollgate_limiter::{Rules, Span};
+use tollgate_limiter::{LogVersion, Nanos};
 use tollgate_replica::echoes::Echoes;
 use tollgate_replica::{
     call::CallNumber,
@@ -37,15 +37,15 @@ pub struct Node {
     /// The number of its data directory.
     pub incarnation: Incarnation,
     /// The highest rules that the version installed on it knows.
-    pub rules: Rules,
+    pub rules: LogVersion,
     /// Its process.
     pub running: Option<Running>,
     /// How many processes it has had.
     pub life: u64,
     /// Until then its process does nothing.
-    pub frozen_until: Span,
+    pub frozen_until: Nanos,
     /// Until then its syncs take longer, by so much.
-    pub slow_until: (Span, Span),
+    pub slow_until: (Nanos, Nanos),
     /// It never starts again.
     pub is_lost: bool,
     /// It has lost what it acknowledged: its peers refuse it.
@@ -68,7 +68,7 @@ pub struct Running {
     /// Whether it is to act on what it has gathered.
     pub will_act: bool,
     /// When it wants to be woken, by its own clock.
-    pub wakes_at: Option<Span>,
+    pub wakes_at: Option<Nanos>,
     /// Whether it led at the last look.
     pub was_serving: bool,
 }
@@ -82,7 +82,7 @@ pub struct Found {
 
 impl Node {
     /// A machine whose process is still to be started.
-    pub fn new(disk: Disk, clock: Clock, incarnation: Incarnation, rules: Rules) -> Node {
+    pub fn new(disk: Disk, clock: Clock, incarnation: Incarnation, rules: LogVersion) -> Node {
         Node {
             disk,
             clock,
@@ -90,8 +90,8 @@ impl Node {
             rules,
             running: None,
             life: 0,
-            frozen_until: Span::ZERO,
-            slow_until: (Span::ZERO, Span::ZERO),
+            frozen_until: Nanos::ZERO,
+            slow_until: (Nanos::ZERO, Nanos::ZERO),
             is_lost: false,
             is_outcast: false,
         }
@@ -100,7 +100,7 @@ impl Node {
     /// Starts the process. What it applies it tells with the words of those who have applied the same before it.
     pub fn start(
         &mut self,
-        now: Span,
+        now: Nanos,
         config: ReplicaConfig,
         testimony: &AppliedEntries,
     ) -> Result<Found, Fatal> {

@@ -3,7 +3,7 @@
 use tollgate_limiter::CommandOutcome;
 use tollgate_replica::members::NodeId;
 
-use crate::history::{Entry, Standing};
+use crate::history::{Entry, NodePosition};
 
 use super::{node::Running, words::brief_command, world::World};
 
@@ -50,7 +50,7 @@ impl World {
         if let Some((index, digest)) = restored {
             self.coverage.hit("snapshot installed");
             self.trace.tell(now, || format!("node {id} takes over a snapshot at entry {index}"));
-            self.history.restore(Standing { at: now, node: id, index, digest });
+            self.history.restore(NodePosition { at: now, node: id, index, digest });
         }
         if has_won {
             self.coverage.hit("election won");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tollgate_limiter::*;
 use tollgate_replica::{
-    call::{Call, MemberChange, MemberRefusal, Refusal, Reply},
+    call::{Call, MemberChange, MemberRefusal, ReplicaError, Reply},
     members::{Member, NodeId},
 };
 
@@ -76,7 +76,7 @@ impl Operator {
     }
 
     /// The open try was answered.
-    pub fn answered(&mut self, result: &Result<Reply, Refusal>, seen: &mut Coverage) {
+    pub fn answered(&mut self, result: &Result<Reply, ReplicaError>, seen: &mut Coverage) {
         self.is_asking = false;
         let is_done = match result {
             Ok(Reply::Command { result: answer, .. }) => self.learn(answer, seen),
@@ -95,7 +95,7 @@ impl Operator {
 
     /// Nobody answered the open try.
     pub fn gave_up(&mut self) {
-        self.answered(&Err(Refusal::OutcomeUnknown), &mut Coverage::default());
+        self.answered(&Err(ReplicaError::OutcomeUnknown), &mut Coverage::default());
     }
 
     fn learn(&mut self, answer: &CommandResult, seen: &mut Coverage) -> bool {
@@ -128,16 +128,16 @@ impl Operator {
                 }
                 true
             }
-            Err(Rejection::StaleGeneration { current }) => {
+            Err(CommandError::StaleGeneration { current }) => {
                 self.generations.insert(name, *current);
                 false
             }
-            Err(Rejection::ResourceNotFound) => {
+            Err(CommandError::ResourceNotFound) => {
                 self.generations.remove(&name);
                 false
             }
             // An earlier try has created it: any generation will be refused with the right one.
-            Err(Rejection::ResourceExists) => {
+            Err(CommandError::ResourceExists) => {
                 self.generations.insert(name, 1);
                 false
             }

@@ -1,8 +1,8 @@
 //! What travels between nodes. Unlike what a replica is told, it can be copied: networks repeat.
 
 use raft::eraftpb::Message;
-use tollgate_limiter::{Rules, WallTime};
-use tollgate_replica::echoes::{Echoes, Moment};
+use tollgate_limiter::{LogVersion, WallTime};
+use tollgate_replica::echoes::{ClockEcho, Echoes};
 use tollgate_replica::{handle::PeerEvent, members::NodeId};
 
 /// What one node sends another.
@@ -23,11 +23,11 @@ pub enum PeerMessage {
         /// Whether its disk has too little room.
         disk_is_low: bool,
         /// The highest rules that it knows.
-        rules: Rules,
+        rules: LogVersion,
         /// What its monotonic clock shows.
-        told_at: Moment,
+        told_at: ClockEcho,
         /// What it repeats to the receiver.
-        heard: Option<Moment>,
+        heard: Option<ClockEcho>,
     },
 }
 

@@ -1,6 +1,6 @@
 //! Machines and their processes: they start, are killed, and end by themselves.
 
-use tollgate_limiter::{Rules, Span};
+use tollgate_limiter::{LogVersion, Nanos};
 use tollgate_replica::{
     fatal::Fatal,
     members::NodeId,
@@ -28,16 +28,16 @@ impl World {
         }
         let incarnation = self.random.seed();
         // Whoever joins later has the new version: an operator adds no old ones.
-        let rules = match self.scenario.begins_outdated && self.now == Span::ZERO {
+        let rules = match self.scenario.begins_outdated && self.now == Nanos::ZERO {
             true => self.scenario.oldest_rules(),
-            false => Rules::LATEST,
+            false => LogVersion::LATEST,
         };
         self.nodes.insert(id, Node::new(disk, clock, incarnation, rules));
         self.agenda.plan(self.now, Planned::Start(id));
     }
 
     /// When something can happen to the node that it happens to, if that is frozen.
-    pub(super) fn thaws_at(&self, planned: &Planned) -> Option<Span> {
+    pub(super) fn thaws_at(&self, planned: &Planned) -> Option<Nanos> {
         let id = match planned {
             Planned::Tick(process)
             | Planned::Act(process)
@@ -69,7 +69,7 @@ impl World {
         };
         // Some nodes are upgraded at their first restart, the others at their second.
         if node.life > 1 || node.life == 1 && (seed >> (id % 8)) & 1 == 0 {
-            node.rules = Rules::LATEST;
+            node.rules = LogVersion::LATEST;
         }
         let (incarnation, rules) = (node.incarnation, node.rules);
         let config = ReplicaConfig {
@@ -90,7 +90,7 @@ impl World {
                     self.coverage.hit("node restarted from a snapshot");
                 }
                 self.trace.tell(self.now, || format!("node {id} starts"));
-                let first_tick = Span(self.random.below(TICK.0));
+                let first_tick = Nanos(self.random.below(TICK.0));
                 self.agenda.plan(self.now + first_tick, Planned::Tick(process));
                 self.act_soon(id);
             }
@@ -115,7 +115,7 @@ impl World {
         match how {
             Ok(()) => {
                 self.coverage.hit("graceful stop");
-                let down = Span::from_millis(self.random.between(30, 400));
+                let down = Nanos::from_millis(self.random.between(30, 400));
                 self.agenda.plan(self.now + down, Planned::Start(id));
             }
             Err(Fatal::LogWrite(_)) => self.coverage.hit("failed sync"),

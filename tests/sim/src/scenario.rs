@@ -2,7 +2,7 @@
 //! that can be written to a file, shortened, and run again.
 
 use serde::{Deserialize, Serialize};
-use tollgate_limiter::{Resource, Rules};
+use tollgate_limiter::{LogVersion, Resource};
 
 use super::{
     client_behaviour::ClientBehaviour,
@@ -79,8 +79,8 @@ pub struct Tenant {
 
 impl Scenario {
     /// The rules that the nodes know which begin outdated: those of version 0.1.0 or 0.2.0.
-    pub fn oldest_rules(&self) -> Rules {
-        if self.seed.is_multiple_of(2) { Rules::FIRST } else { Rules(2) }
+    pub fn oldest_rules(&self) -> LogVersion {
+        if self.seed.is_multiple_of(2) { LogVersion::FIRST } else { LogVersion(2) }
     }
 
     /// The scenario of a seed.

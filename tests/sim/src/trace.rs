@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 /// The trace of one run.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl Trace {
     }
 
     /// A line for people, who read it only when they replay.
-    pub fn tell<D: Display>(&self, now: Span, line: impl FnOnce() -> D) {
+    pub fn tell<D: Display>(&self, now: Nanos, line: impl FnOnce() -> D) {
         if self.is_printed {
             println!("{:>10.4} s  {}", now.0 as f64 / 1e9, line());
         }

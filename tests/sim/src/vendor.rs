@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use tollgate_limiter::{PermitId, Span};
+use tollgate_limiter::{Nanos, PermitId};
 use tollgate_replica::call::{Call, Query};
 
 use super::{calls::Asker, client::Reading, fleet::REFUSED_OPERATION, history, world::World};
@@ -11,16 +11,16 @@ use super::{calls::Asker, client::Reading, fleet::REFUSED_OPERATION, history, wo
 #[derive(Clone, Debug)]
 pub struct Vendor {
     amount: u64,
-    period: Span,
+    period: Nanos,
     /// How often others call in a period.
     others: u64,
     /// When the next of them comes.
-    next_of_others: Span,
+    next_of_others: Nanos,
     says_what_is_left: bool,
     says_when: bool,
-    served: VecDeque<Span>,
+    served: VecDeque<Nanos>,
     /// Where it has a token bucket in place of a window: when that is full again.
-    full_at: Option<Span>,
+    full_at: Option<Nanos>,
 }
 
 /// What a vendor answers to a call.
@@ -31,23 +31,23 @@ pub struct Said {
     /// What is left of the limit.
     pub left: Option<u64>,
     /// When to ask again.
-    pub wait: Option<Span>,
+    pub wait: Option<Nanos>,
     /// The refusal concerns only the operation of the call.
     pub of_operation: bool,
 }
 
 /// The answer to every call of [`REFUSED_OPERATION`].
 const OPERATION_REFUSED: Said =
-    Said { is_served: false, left: None, wait: Some(Span::from_secs(3)), of_operation: true };
+    Said { is_served: false, left: None, wait: Some(Nanos::from_secs(3)), of_operation: true };
 
 impl Vendor {
     /// One that serves so many calls in any period.
-    pub fn new(amount: u64, period: Span) -> Vendor {
+    pub fn new(amount: u64, period: Nanos) -> Vendor {
         Vendor {
             amount,
             period,
             others: 0,
-            next_of_others: Span::ZERO,
+            next_of_others: Nanos::ZERO,
             says_what_is_left: false,
             says_when: false,
             served: VecDeque::new(),
@@ -57,7 +57,7 @@ impl Vendor {
 
     /// The same with a token bucket, which holds the amount and is refilled with it in a period.
     pub fn with_a_bucket(self) -> Vendor {
-        Vendor { full_at: Some(Span::ZERO), ..self }
+        Vendor { full_at: Some(Nanos::ZERO), ..self }
     }
 
     /// The same, with headers that say what is left.
@@ -72,18 +72,18 @@ impl Vendor {
 
     /// The same, called by others as well, so many times in a period: first all at once, then evenly.
     pub fn with_others(self, others: u64) -> Vendor {
-        let served = (0..others).map(|_| Span::ZERO).collect();
+        let served = (0..others).map(|_| Nanos::ZERO).collect();
         Vendor { others, served, next_of_others: self.period, ..self }
     }
 
     /// A call arrives.
-    pub fn call(&mut self, now: Span) -> Said {
+    pub fn call(&mut self, now: Nanos) -> Said {
         while self.others > 0 && self.next_of_others <= now {
             self.serve(self.next_of_others);
-            self.next_of_others = self.next_of_others + Span(self.period.0 / self.others);
+            self.next_of_others = self.next_of_others + Nanos(self.period.0 / self.others);
         }
         let is_served = self.serve(now);
-        let frees_in = self.served.front().map(|oldest| Span(oldest.0 + self.period.0 - now.0));
+        let frees_in = self.served.front().map(|oldest| Nanos(oldest.0 + self.period.0 - now.0));
         Said {
             is_served,
             left: self.says_what_is_left.then(|| self.amount - self.served.len() as u64),
@@ -92,9 +92,9 @@ impl Vendor {
         }
     }
 
-    fn serve(&mut self, now: Span) -> bool {
+    fn serve(&mut self, now: Nanos) -> bool {
         if let Some(full_at) = &mut self.full_at {
-            let after_this = (*full_at).max(now) + Span(self.period.0 / self.amount);
+            let after_this = (*full_at).max(now) + Nanos(self.period.0 / self.amount);
             let has_room = after_this <= now + self.period;
             if has_room {
                 *full_at = after_this;
@@ -136,7 +136,7 @@ impl World {
     /// A worker tells a node what the vendor answered, and the node looks up how to read it.
     pub(super) fn send_reading(&mut self, at: usize, Reading { token, to, called }: Reading) {
         let call = Call::Query(Query::FeedbackRulesHere(called));
-        self.send_call(Asker::Client(at, token), to, call, Span::from_secs(3));
+        self.send_call(Asker::Client(at, token), to, call, Nanos::from_secs(3));
     }
 }
 
@@ -146,27 +146,27 @@ mod tests {
 
     #[test]
     fn calls_count_for_a_period() {
-        let mut vendor = Vendor::new(2, Span(10)).that_says_what_is_left().that_says_when();
+        let mut vendor = Vendor::new(2, Nanos(10)).that_says_what_is_left().that_says_when();
         let left = [0, 3, 4, 10, 12, 13].map(|at| {
-            let said = vendor.call(Span(at));
+            let said = vendor.call(Nanos(at));
             (said.is_served, said.left, said.wait)
         });
-        let refused = |wait| (false, Some(0), Some(Span(wait)));
+        let refused = |wait| (false, Some(0), Some(Nanos(wait)));
         let served = |left| (true, Some(left), None);
         assert_eq!(left, [served(1), served(0), refused(6), served(0), refused(1), served(0)]);
     }
 
     #[test]
     fn a_bucket_takes_a_burst_and_then_what_is_refilled() {
-        let mut vendor = Vendor::new(2, Span(10)).with_a_bucket();
-        let served = [0, 0, 4, 5, 9, 40, 40, 40].map(|at| vendor.call(Span(at)).is_served);
+        let mut vendor = Vendor::new(2, Nanos(10)).with_a_bucket();
+        let served = [0, 0, 4, 5, 9, 40, 40, 40].map(|at| vendor.call(Nanos(at)).is_served);
         assert_eq!(served, [true, true, false, true, false, true, true, false]);
     }
 
     #[test]
     fn others_leave_less() {
-        let mut vendor = Vendor::new(10, Span(12)).that_says_what_is_left().with_others(4);
-        let left = [0, 7, 13, 16].map(|at| vendor.call(Span(at)).left);
+        let mut vendor = Vendor::new(10, Nanos(12)).that_says_what_is_left().with_others(4);
+        let left = [0, 7, 13, 16].map(|at| vendor.call(Nanos(at)).left);
         assert_eq!(left, [Some(5), Some(4), Some(7), Some(5)]);
     }
 }

@@ -1,7 +1,7 @@
 //! Calls and answers in a few words, for traces.
 
-use tollgate_limiter::{Command, CommandOutcome, CommandResult, Grant, Span};
-use tollgate_replica::call::{Call, Query, Refusal, Reply};
+use tollgate_limiter::{Command, CommandOutcome, CommandResult, Grant, Nanos};
+use tollgate_replica::call::{Call, Query, ReplicaError, Reply};
 
 /// A call in a few words.
 pub(super) fn brief(call: &Call) -> String {
@@ -29,7 +29,7 @@ pub(super) fn brief_command(command: &Command) -> String {
 }
 
 /// What came of a call, in a few words.
-pub(super) fn brief_result(result: &Result<Reply, Refusal>) -> String {
+pub(super) fn brief_result(result: &Result<Reply, ReplicaError>) -> String {
     match result {
         Ok(Reply::Command { result: answer, waited }) if waited.is_zero() => brief_answer(answer),
         Ok(Reply::Command { result: answer, waited }) => {
@@ -63,7 +63,7 @@ fn brief_grant(grant: &Grant) -> String {
     format!("granted{replay}: permit {}{slots}{lease}", grant.permit.0)
 }
 
-fn seconds(span: Span) -> String {
+fn seconds(span: Nanos) -> String {
     format!("{:.4} s", span.0 as f64 / 1e9)
 }
 
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn answers_are_told_in_seconds() {
-        let lease = Reply::from(Ok(CommandOutcome::Renewed(Span::from_millis(1_500))));
+        let lease = Reply::from(Ok(CommandOutcome::Renewed(Nanos::from_millis(1_500))));
         assert_eq!(brief_result(&Ok(lease)), "renewed for 1.5000 s");
         let denial = Denial {
             limit: None,
@@ -86,7 +86,7 @@ mod tests {
         };
         let denied = Reply::Command {
             result: Box::new(Ok(CommandOutcome::Denied(denial))),
-            waited: Span::from_millis(20),
+            waited: Nanos::from_millis(20),
         };
         let reported = "denied: LimitExhausted, again after an order, after it had waited 0.0200 s";
         assert_eq!(brief_result(&Ok(denied)), reported);

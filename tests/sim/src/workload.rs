@@ -38,8 +38,8 @@ pub fn resource(number: usize, seed: u64) -> Resource {
     let has_windows = limits.iter().any(|limit: &Limit| limit.kind.is_window());
     Resource {
         keys,
-        dispatch_tolerance: Span::from_millis(if has_windows { *random.pick(&[0, 0, 100]) } else { 0 }),
-        settle_within: Span::from_millis(*random.pick(&[0, 2_000, 10_000])),
+        dispatch_tolerance: Nanos::from_millis(if has_windows { *random.pick(&[0, 0, 100]) } else { 0 }),
+        settle_within: Nanos::from_millis(*random.pick(&[0, 2_000, 10_000])),
         ..with_limits(number, limits)
     }
 }
@@ -61,18 +61,9 @@ pub fn steady_resource(number: usize, seed: u64) -> Resource {
 /// A resource that has these limits, and else nothing particular.
 pub(super) fn with_limits(number: usize, limits: Vec<Limit>) -> Resource {
     Resource {
-        name: resource_name(number),
-        limits,
-        keys: vec![],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::from_secs(2),
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing { ageing: Span::from_secs(3), ..Queueing::default() },
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
+        settle_within: Nanos::from_secs(2),
+        queueing: Queueing { ageing: Nanos::from_secs(3), ..Queueing::default() },
+        ..Resource::new(resource_name(number), limits)
     }
 }
 
@@ -80,11 +71,11 @@ pub(super) fn with_limits(number: usize, limits: Vec<Limit>) -> Resource {
 fn draw_steady_slots(random: &mut Random, slots_min: u64) -> LimitKind {
     LimitKind::Concurrency(Concurrency {
         slots: random.between(slots_min, slots_min + 3) as u32,
-        lease_default: Span::from_millis(*random.pick(&[1_500, 4_000, 6_000])),
-        lease_max: Span::from_secs(6),
-        grace: Span::from_millis(*random.pick(&[0, 200, 500])),
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        lease_default: Nanos::from_millis(*random.pick(&[1_500, 4_000, 6_000])),
+        lease_max: Nanos::from_secs(6),
+        grace: Nanos::from_millis(*random.pick(&[0, 200, 500])),
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     })
 }
 
@@ -121,7 +112,8 @@ fn draw_limits(random: &mut Random, has_keys: bool) -> Vec<Limit> {
         limits.push(draw_fixed(random));
     }
     if random.chance(250) {
-        let bucket = TokenBucket { capacity: 2_000, refill_amount: 1_000, refill_period: Span::from_secs(1) };
+        let bucket =
+            TokenBucket { capacity: 2_000, refill_amount: 1_000, refill_period: Nanos::from_secs(1) };
         let dimension = Some(name("tokens"));
         limits.push(Limit { dimension, ..limit("tokens", LimitKind::TokenBucket(bucket)) });
     }
@@ -129,38 +121,38 @@ fn draw_limits(random: &mut Random, has_keys: bool) -> Vec<Limit> {
 }
 
 fn draw_bucket(random: &mut Random) -> LimitKind {
-    let refill_period = Span::from_millis(*random.pick(&[500, 1_000, 3_000]));
+    let refill_period = Nanos::from_millis(*random.pick(&[500, 1_000, 3_000]));
     LimitKind::TokenBucket(TokenBucket { capacity: random.between(6, 30), refill_amount: 6, refill_period })
 }
 
 fn draw_leaky(random: &mut Random) -> LimitKind {
-    LimitKind::LeakyBucket(LeakyBucket { amount: random.between(6, 40), period: Span::from_secs(1) })
+    LimitKind::LeakyBucket(LeakyBucket { amount: random.between(6, 40), period: Nanos::from_secs(1) })
 }
 
 fn draw_sliding(random: &mut Random) -> LimitKind {
-    let period = Span::from_millis(*random.pick(&[1_000, 4_000]));
+    let period = Nanos::from_millis(*random.pick(&[1_000, 4_000]));
     let resolution = *random.pick(&[1, 4, 10]);
     LimitKind::SlidingWindow(SlidingWindow { amount: random.between(6, 30), period, resolution })
 }
 
 fn draw_slots(random: &mut Random, has_keys: bool) -> Limit {
-    let lease_default = Span::from_millis(*random.pick(&[600, 1_500, 4_000]));
+    let lease_default = Nanos::from_millis(*random.pick(&[600, 1_500, 4_000]));
     let concurrency = Concurrency {
         slots: random.between(1, 6) as u32,
         lease_default,
-        lease_max: Span::from_secs(6),
-        grace: Span::from_millis(*random.pick(&[0, 200, 500])),
-        counts_after: Span::from_millis(*random.pick(&[0, 0, 0, 300])),
-        quarantine: Span::from_millis(*random.pick(&[0, 0, 400])),
+        lease_max: Nanos::from_secs(6),
+        grace: Nanos::from_millis(*random.pick(&[0, 200, 500])),
+        counts_after: Nanos::from_millis(*random.pick(&[0, 0, 0, 300])),
+        quarantine: Nanos::from_millis(*random.pick(&[0, 0, 400])),
     };
     draw_scope(random, limit("slots", LimitKind::Concurrency(concurrency)), has_keys)
 }
 
 fn draw_fixed(random: &mut Random) -> Limit {
-    let period = Span::from_millis(*random.pick(&[1_000, 5_000]));
+    let period = Nanos::from_millis(*random.pick(&[1_000, 5_000]));
     let (anchor, max_clock_skew) = match random.chance(500) {
-        true => (Anchor::FirstRequest, Span::ZERO),
-        false => (Anchor::Epoch, Span::from_millis(*random.pick(&[0, 100]))),
+        true => (Anchor::FirstRequest, Nanos::ZERO),
+        false => (Anchor::Epoch, Nanos::from_millis(*random.pick(&[0, 100]))),
     };
     let window = FixedWindow { amount: random.between(6, 30), period, anchor, max_clock_skew };
     limit("fixed", LimitKind::FixedWindow(window))
@@ -180,16 +172,7 @@ fn draw_scope(random: &mut Random, mut limit: Limit, has_keys: bool) -> Limit {
 }
 
 pub(super) fn limit(name_of_it: &str, kind: LimitKind) -> Limit {
-    Limit {
-        name: name(name_of_it),
-        operations: vec![],
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 16,
-        shadow: false,
-        renamed_from: None,
-        kind,
-    }
+    Limit { max_scope_values: 16, ..Limit::new(name(name_of_it), kind) }
 }
 
 /// A request that follows from chance. `id` makes its retries safe.
@@ -203,7 +186,7 @@ pub fn request(random: &mut Random, resources: usize, id: Option<String>) -> Acq
         consumer: label(random.pick::<&str>(CONSUMERS)),
         subject: label(random.pick::<&str>(SUBJECTS)),
         priority: *random.pick(&[Priority::Low, Priority::Medium, Priority::Medium, Priority::High]),
-        lease: random.chance(200).then(|| Span::from_millis(*random.pick(&[300, 2_000, 6_000]))),
+        lease: random.chance(200).then(|| Nanos::from_millis(*random.pick(&[300, 2_000, 6_000]))),
         request_id: id.and_then(|id| RequestId::new(&id).ok()),
         alternatives: if random.chance(80) { draw_alternatives(random, number, resources) } else { vec![] },
         ..Acquire::new(resource_name(number))
@@ -221,7 +204,7 @@ pub fn create_token(bearer: &Bearer) -> Command {
     let number = bearer.token.0;
     Command::CreateToken(Box::new(Token {
         name: name(&format!("tenant-{number}")),
-        proof: Proof::Secret(SecretHash([number as u8; 32])),
+        proof: Credential::Secret(SecretHash([number as u8; 32])),
         permissions: Permissions { permits: true, ..Permissions::default() },
         resources: bearer.resources.clone(),
         consumers: vec![],

@@ -6,9 +6,9 @@ use std::{
     fmt,
 };
 
-use tollgate_limiter::{Span, TokenId};
+use tollgate_limiter::{Nanos, TokenId};
 use tollgate_replica::{
-    call::{CallNumber, Refusal, Reply},
+    call::{CallNumber, ReplicaError, Reply},
     clock::ClockReading,
     fatal::Fatal,
     handle::PeerEvent,
@@ -43,7 +43,7 @@ use super::{
 
 /// How long a healed cluster has to converge once nobody asks it for anything any more, in steps.
 const CONVERGING_STEPS: u64 = 40;
-const CONVERGING_STEP: Span = Span::from_millis(50);
+const CONVERGING_STEP: Nanos = Nanos::from_millis(50);
 
 /// Something that went wrong which no fault explains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ pub(super) enum Planned {
     Report(Process, PeerEvent),
     DiskHasRoom(NodeId),
     Ask(CallNumber),
-    Answer(CallNumber, Box<Result<Reply, Refusal>>),
+    Answer(CallNumber, Box<Result<Reply, ReplicaError>>),
     /// The asker loses patience.
     GiveUp(CallNumber),
     /// The node hears that nobody waits any more.
@@ -121,7 +121,7 @@ pub(super) enum Planned {
 /// A world.
 pub struct World {
     pub(super) scenario: Scenario,
-    pub(super) now: Span,
+    pub(super) now: Nanos,
     pub(super) agenda: EventQueue<Planned>,
     pub(super) network: Network,
     pub(super) nodes: BTreeMap<NodeId, Node>,
@@ -142,7 +142,7 @@ pub struct World {
     /// The leader that was asked to go, until the next one serves.
     pub(super) leaving: Option<Leaving>,
     /// The leader that [`Fault::Usurp`] cut off last, and until when.
-    pub(super) usurped: Option<(NodeId, Span)>,
+    pub(super) usurped: Option<(NodeId, Nanos)>,
     /// [`Fault::CrashInstalling`] is to come, and this is for how long.
     pub(super) crashes_installing: Option<u64>,
     pub(super) testimony: AppliedEntries,
@@ -178,7 +178,7 @@ impl World {
         });
         let by_id = (1..=scenario.voters).map(|id| (id, member(id))).collect();
         let mut world = World {
-            now: Span::ZERO,
+            now: Nanos::ZERO,
             agenda: EventQueue::new(),
             network: Network::new(scenario.weather, random("network")),
             nodes: BTreeMap::new(),
@@ -209,19 +209,19 @@ impl World {
 
     /// Lets everything happen.
     pub fn run(&mut self) {
-        let end = Span::from_millis(self.scenario.lasts_ms);
+        let end = Nanos::from_millis(self.scenario.lasts_ms);
         self.run_until(end);
         // The last entries may be on their way still.
         for step in 1..=CONVERGING_STEPS {
             if !self.is_healed || self.has_converged() {
                 break;
             }
-            self.run_until(end + Span(step * CONVERGING_STEP.0));
+            self.run_until(end + Nanos(step * CONVERGING_STEP.0));
         }
         self.history.ending = Some(self.ending());
     }
 
-    fn run_until(&mut self, end: Span) {
+    fn run_until(&mut self, end: Nanos) {
         while self.failures.is_empty()
             && let Some((at, planned)) = self.agenda.next_until(end)
         {
@@ -248,16 +248,16 @@ impl World {
                 self.history.bearers.insert(client.number(), bearer.clone());
             }
         }
-        self.agenda.plan(Span::from_millis(100), Planned::Operator);
+        self.agenda.plan(Nanos::from_millis(100), Planned::Operator);
         for at in 0..self.clients.len() {
             self.plan_client(at);
         }
         for at in 0..self.scenario.faults.len() {
             let at_ms = self.scenario.faults[at].at_ms;
-            self.agenda.plan(Span::from_millis(at_ms), Planned::Fault(at));
+            self.agenda.plan(Nanos::from_millis(at_ms), Planned::Fault(at));
         }
         if let Some(at_ms) = self.scenario.healed_at_ms {
-            self.agenda.plan(Span::from_millis(at_ms), Planned::Heal);
+            self.agenda.plan(Nanos::from_millis(at_ms), Planned::Heal);
         }
     }
 
@@ -275,7 +275,7 @@ impl World {
             Planned::Crash { process, down } if self.lives(process) => self.crash_node(process.id, down),
             Planned::Tick(process) if self.lives(process) => {
                 // A timer fires a little late now and then.
-                let late = Span(self.random.below(2_000_000));
+                let late = Nanos(self.random.below(2_000_000));
                 self.agenda.plan(self.now + TICK + late, Planned::Tick(process));
                 self.handle(process.id, Event::Tick);
             }
@@ -321,7 +321,7 @@ impl World {
     }
 
     pub(super) fn act_soon(&mut self, id: NodeId) {
-        let delay = Span(self.random.between(0, self.scenario.loop_us_max) * 1_000);
+        let delay = Nanos(self.random.between(0, self.scenario.loop_us_max) * 1_000);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let life = node.life;
         let Some(running) = &mut node.running else { return };
@@ -381,7 +381,7 @@ impl World {
         }
         running.wakes_at = wakes_at;
         // Within the drift of the clock; it is asked again then.
-        let left = Span(wakes_at.unwrap_or_default().0.saturating_sub(shown.0).max(1_000));
+        let left = Nanos(wakes_at.unwrap_or_default().0.saturating_sub(shown.0).max(1_000));
         self.agenda.plan(self.now + left, Planned::Wake(Process { id, life }));
     }
 
@@ -419,7 +419,7 @@ impl World {
             now: self.now,
             nodes,
             resources: self.scenario.resource_count(),
-            is_quiet: self.now >= Span::from_millis(self.scenario.quiet_from_ms()),
+            is_quiet: self.now >= Nanos::from_millis(self.scenario.quiet_from_ms()),
         }
     }
 
@@ -427,7 +427,7 @@ impl World {
         if let Some(call) = self.operator.next_call() {
             let to = self.leader().or_else(|| self.nodes.keys().next().copied()).unwrap_or_default();
             self.trace.tell(self.now, || format!("operator asks node {to}: {}", brief(&call)));
-            self.send_call(Asker::Operator, to, call, Span::from_secs(2));
+            self.send_call(Asker::Operator, to, call, Nanos::from_secs(2));
         }
     }
 

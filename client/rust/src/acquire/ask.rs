@@ -17,7 +17,7 @@ use crate::{
         rest::{passes, rest},
     },
     client::ResponseFuture,
-    clock::{End, Moment},
+    clock::{End, SleepAwareInstant},
     duration::jitter,
     error::Error,
     permit::Permit,
@@ -95,10 +95,10 @@ async fn keep_offering(offer: &Offer, mut acquire: Acquire, way: impl Decide) {
     if let Err(refused) = acquire.check() {
         return offer.put(Err(refused), None);
     }
-    let (began, first_id) = (Moment::now(), acquire.request.request_id.clone());
+    let (began, first_id) = (SleepAwareInstant::now(), acquire.request.request_id.clone());
     let (mut late, mut unclaimed, mut denials) = (0, 0, 0);
     loop {
-        let since = Moment::now();
+        let since = SleepAwareInstant::now();
         let decided = way.decide(&acquire).await;
         if let Err(error) = &decided
             && let Some(rest) = rest_of_long_wait(&acquire, error, denials, began)
@@ -144,7 +144,12 @@ async fn keep_offering(offer: &Offer, mut acquire: Acquire, way: impl Decide) {
 }
 
 /// How long the cluster is left alone before a request is made again that may wait for longer than the cluster lets it.
-fn rest_of_long_wait(acquire: &Acquire, error: &Error, denials: u32, began: Moment) -> Option<Duration> {
+fn rest_of_long_wait(
+    acquire: &Acquire,
+    error: &Error,
+    denials: u32,
+    began: SleepAwareInstant,
+) -> Option<Duration> {
     let wait = acquire.wait.filter(|wait| *wait > WAIT_MAX && passes(error))?;
     Some(rest(error, denials)).filter(|rest| began.elapsed() + *rest < wait)
 }

@@ -8,7 +8,7 @@ use crate::{
     acquire::{ask, coalesced::Coalesced, decide::ByCall, request::Acquire},
     client::{Client, ResponseFuture},
     error::Error,
-    transport::attempt::{Repeat, Terms},
+    transport::attempt::{Repeat, RetryBudget},
 };
 
 /// A request whose call others may make, or it for others: await it, or have [`Limiter::share`](crate::Limiter::share) do all that
@@ -74,7 +74,7 @@ impl Client {
 
     async fn invalidate(&self, resource: &str, keys: Keys) -> Result<u64, Error> {
         let request = v1::InvalidateResultsRequest { resource: resource.to_owned(), keys: Some(keys) };
-        let answered = self.call(Terms::at_once(self.deadline(), Repeat::Freely), move |attempt| {
+        let answered = self.call(RetryBudget::at_once(self.deadline(), Repeat::Freely), move |attempt| {
             let request = attempt.request(request.clone());
             async move { PermitServiceClient::new(attempt.channel).invalidate_results(request).await }
         });

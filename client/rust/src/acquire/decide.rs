@@ -8,12 +8,12 @@ use tollgate_proto::v1::{
 
 use crate::{
     acquire::{coalesced::Coalesced, in_flight::InFlight, request::Acquire},
-    clock::Moment,
+    clock::SleepAwareInstant,
     duration::{from_wire, to_wire},
     error::Error,
     permit::{Permit, lease},
     transport::{
-        attempt::{self, Answered, Terms},
+        attempt::{self, Answered, RetryBudget},
         http1::seats::Waiter,
     },
 };
@@ -34,14 +34,14 @@ impl Decide for ByCall {
             (acquire.tries_before, acquire.waits_since, acquire.wait_left());
         let mut waiter = Waiter::new(request);
         loop {
-            let terms = Terms::acquiring(wait, *deadline);
+            let terms = RetryBudget::acquiring(wait, *deadline);
             let mut in_flight = InFlight::of(std::slice::from_ref(acquire));
             let mut waited_for = Duration::ZERO;
             let answered = attempt::call_as(Some(&mut waiter), client.nodes(), terms, |attempt| {
                 tries = tries.saturating_add(1);
                 in_flight.sent(tries);
                 let since = waits_since.or(attempt.is_delayed.then_some(attempt.asked_at));
-                waited_for = since.map(Moment::elapsed).unwrap_or_default();
+                waited_for = since.map(SleepAwareInstant::elapsed).unwrap_or_default();
                 let request = attempt.request(numbered(request.clone(), tries, waited_for));
                 async move { PermitServiceClient::new(attempt.channel).acquire_permit(request).await }
             });
@@ -74,7 +74,7 @@ pub(crate) fn numbered(
 pub(crate) fn received(
     acquire: &Acquire,
     message: v1::AcquirePermitResponse,
-    asked_at: Moment,
+    asked_at: SleepAwareInstant,
     waited_for: Duration,
 ) -> Result<Coalesced, Error> {
     match message.decision {

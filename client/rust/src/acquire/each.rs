@@ -18,7 +18,7 @@ use crate::{
     error::Error,
     permit::Permit,
     transport::{
-        attempt::{self, Answered, Failed, Terms},
+        attempt::{self, Answered, Failed, RetryBudget},
         fault::Fault,
     },
 };
@@ -60,16 +60,17 @@ async fn ask(client: Client, asked: Vec<Acquire>) -> Result<Vec<Result<Permit, E
     }
     let wait = asked.iter().filter_map(|acquire| acquire.wait).max().unwrap_or_default();
     let (mut in_flight, mut waited_for) = (InFlight::of(&asked), Duration::ZERO);
-    let answered = attempt::call(client.nodes(), Terms::acquiring(wait, client.deadline()), |attempt| {
-        in_flight.sent(attempt.number);
-        if attempt.is_delayed {
-            waited_for = attempt.asked_at.elapsed();
-        }
-        let requests = asked.iter().map(|acquire| acquire.request.clone());
-        let requests = requests.map(|request| numbered(request, attempt.number, waited_for)).collect();
-        let batch = attempt.request(v1::AcquirePermitsRequest { requests });
-        async move { PermitServiceClient::new(attempt.channel).acquire_permits(batch).await }
-    });
+    let answered =
+        attempt::call(client.nodes(), RetryBudget::acquiring(wait, client.deadline()), |attempt| {
+            in_flight.sent(attempt.number);
+            if attempt.is_delayed {
+                waited_for = attempt.asked_at.elapsed();
+            }
+            let requests = asked.iter().map(|acquire| acquire.request.clone());
+            let requests = requests.map(|request| numbered(request, attempt.number, waited_for)).collect();
+            let batch = attempt.request(v1::AcquirePermitsRequest { requests });
+            async move { PermitServiceClient::new(attempt.channel).acquire_permits(batch).await }
+        });
     let answered = answered.await.map_err(Error::from);
     // Nobody is told the ids of requests that have no answer of their own.
     if !matches!(answered, Err(Error::OutcomeUnknown { .. })) {

@@ -11,7 +11,7 @@ use tollgate_proto::v1::{
 use crate::{
     acquire::request::BATCH_MAX,
     client::{Client, abandoned::AbandonedRequest},
-    clock::Moment,
+    clock::SleepAwareInstant,
     duration::from_wire,
     permit::{ending, lease::LEASE_DEFAULT},
     transport::fault::{Fault, Verdict},
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(crate) fn give_back(client: &Client, request: &v1::AcquirePermitRequest, tries: u32) {
     let attempt = tries.saturating_add(1).max(2);
     let request = v1::AcquirePermitRequest { max_wait: None, waited_for: None, attempt, ..request.clone() };
-    let held_until = Moment::now().lasting(request.lease.map_or(LEASE_DEFAULT, from_wire));
+    let held_until = SleepAwareInstant::now().lasting(request.lease.map_or(LEASE_DEFAULT, from_wire));
     if client.abandoned().push(AbandonedRequest { request, held_until }) {
         client.in_background(give_all_back(client.clone()));
     }

@@ -6,8 +6,8 @@ use tollgate_proto::v1::{self, Priority};
 use uuid::Uuid;
 
 use crate::{
-    acquire::alternative::Alternative, client::Client, clock::Moment, duration::to_wire, error::Error,
-    permit::Keep,
+    acquire::alternative::Alternative, client::Client, clock::SleepAwareInstant, duration::to_wire,
+    error::Error, permit::Keep,
 };
 
 /// Requests in one call, at most.
@@ -43,7 +43,7 @@ pub struct Acquire {
     /// Tries that were made under this request id before it is asked with.
     pub(crate) tries_before: u32,
     /// Since when it waits, if a permit has come too late for it: it keeps its turn.
-    pub(crate) waits_since: Option<Moment>,
+    pub(crate) waits_since: Option<SleepAwareInstant>,
 }
 
 impl Client {
@@ -160,7 +160,7 @@ impl Acquire {
     pub(crate) fn wait_left(&self) -> Duration {
         self.wait
             .unwrap_or_default()
-            .saturating_sub(self.waits_since.map(Moment::elapsed).unwrap_or_default())
+            .saturating_sub(self.waits_since.map(SleepAwareInstant::elapsed).unwrap_or_default())
     }
 
     /// To ask with the same id.
@@ -183,7 +183,7 @@ impl Acquire {
     }
 
     /// The same under this id after a permit that came too late, if it was asked for then: it keeps its place in the queue.
-    pub(crate) fn in_its_place(mut self, since: Moment, id: String) -> Acquire {
+    pub(crate) fn in_its_place(mut self, since: SleepAwareInstant, id: String) -> Acquire {
         if self.wait.is_some_and(|wait| !wait.is_zero()) {
             self.waits_since.get_or_insert(since);
         }

@@ -15,7 +15,7 @@ use crate::{
     admin::{definition::ResourceDefinition, held_slot::HeldSlot},
     client::Client,
     error::Error,
-    transport::attempt::{Answered, Repeat, Terms},
+    transport::attempt::{Answered, Repeat, RetryBudget},
 };
 
 /// Resources read at a time.
@@ -26,10 +26,11 @@ macro_rules! call {
     ($client:expr, $repeat:ident, $service:ident . $method:ident ($request:expr)) => {{
         let client: &Client = $client;
         let request = $request;
-        let answered = client.call(Terms::at_once(client.deadline(), Repeat::$repeat), move |attempt| {
-            let request = attempt.request(request.clone());
-            async move { $service::new(attempt.channel).$method(request).await }
-        });
+        let answered =
+            client.call(RetryBudget::at_once(client.deadline(), Repeat::$repeat), move |attempt| {
+                let request = attempt.request(request.clone());
+                async move { $service::new(attempt.channel).$method(request).await }
+            });
         answered.await.map(|Answered { message, .. }| message).map_err(Error::from)
     }};
 }

@@ -12,7 +12,7 @@ use crate::{
         request::Acquire,
         rest::{passes, rest},
     },
-    clock::Moment,
+    clock::SleepAwareInstant,
     error::Error,
 };
 
@@ -28,7 +28,7 @@ impl Limiter {
         let mut denials = 0;
         let mut asked = request.times(1);
         loop {
-            let asked_at = Moment::now();
+            let asked_at = SleepAwareInstant::now();
             let error = match self.permit(&asked).await {
                 Ok(granted) => return Ok(granted),
                 Err(error) => error,

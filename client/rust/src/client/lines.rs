@@ -16,7 +16,7 @@ use tollgate_proto::v1::AcquirePermitRequest;
 
 use crate::{
     acquire::request::Acquire,
-    clock::Moment,
+    clock::SleepAwareInstant,
     keyed_semaphore::{KeyedSemaphore, Ticket},
 };
 
@@ -44,7 +44,7 @@ impl Lines {
     pub(crate) async fn enter(&self, acquire: &Acquire) -> Place<'_> {
         let (mut ticket, mut waited) = (self.0.join(kind(&acquire.request)), Duration::ZERO);
         if !ticket.has_turn() && acquire.request.max_wait.is_some() {
-            let since = Moment::now();
+            let since = SleepAwareInstant::now();
             let _ = timeout(acquire.wait_left(), ticket.turn()).await;
             waited = since.elapsed();
         }

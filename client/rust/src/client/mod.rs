@@ -24,7 +24,7 @@ use crate::{
     error::Error,
     runtimes::Runtimes,
     transport::{
-        attempt::{self, Answered, Failed, Repeat, Terms, Try},
+        attempt::{self, Answered, Failed, Repeat, RetryBudget, Try},
         nodes::Nodes,
         security::Security,
     },
@@ -187,7 +187,7 @@ impl Client {
     /// Makes a call for as long as somebody waits for it.
     pub(crate) async fn call<T, F>(
         &self,
-        terms: Terms,
+        terms: RetryBudget,
         ask: impl FnMut(Try) -> F + Send + 'static,
     ) -> Result<Answered<T>, Failed>
     where
@@ -210,13 +210,13 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let often = Terms::at_once(PROMPT_FOR, Repeat::Freely);
+        let often = RetryBudget::at_once(PROMPT_FOR, Repeat::Freely);
         let failed = match attempt::call(&self.nodes, often, &mut ask).await {
             Err(failed) if failed.error.is_temporary() && !end.is_over() => failed,
             ended => return ended,
         };
         let Some(_place) = self.background.outlast_outage() else { return Err(failed) };
-        attempt::call(&self.nodes, Terms::seldom(end.left()), ask).await
+        attempt::call(&self.nodes, RetryBudget::seldom(end.left()), ask).await
     }
 }
 

@@ -8,10 +8,10 @@ use tonic::{Code, Response, Status};
 
 use crate::{
     client::Client,
-    clock::{End, Moment},
+    clock::{End, SleepAwareInstant},
     error::{Error, Violation},
     permit::{lease::LEASE_DEFAULT, release::Released},
-    transport::attempt::{self, Answered, Failed, Repeat, Terms, Try},
+    transport::attempt::{self, Answered, Failed, Repeat, RetryBudget, Try},
 };
 
 /// The end of a permit.
@@ -30,7 +30,7 @@ pub(crate) async fn end(client: &Client, ending: Ending, deadline: Duration) -> 
     client.in_background(async move {
         let (client, Ending { mut request, held_until, is_certain }) = (working, ending);
         let ended = loop {
-            let terms = Terms::at_once(deadline, Repeat::Freely);
+            let terms = RetryBudget::at_once(deadline, Repeat::Freely);
             match read(attempt::call(client.nodes(), terms, |attempt| send(attempt, request.clone())).await) {
                 Err(error) if is_certain && leave_out(&mut request, &error) => {}
                 ended => break ended,
@@ -48,7 +48,7 @@ pub(crate) async fn end(client: &Client, ending: Ending, deadline: Duration) -> 
 
 /// The same when nobody waits for it. Where it is not known how long a permit holds its slots, it is tried for as long as one does by default.
 pub(crate) fn in_background(client: &Client, request: v1::ReleasePermitRequest, held_until: Option<End>) {
-    let held_until = held_until.unwrap_or_else(|| Moment::now().lasting(LEASE_DEFAULT));
+    let held_until = held_until.unwrap_or_else(|| SleepAwareInstant::now().lasting(LEASE_DEFAULT));
     let working = client.clone();
     client.in_background(async move { end_later(&working, request, held_until).await });
 }

@@ -13,7 +13,7 @@ use super::kept_result::KeptResult;
 use crate::{
     answer::Spent,
     client::{Client, background::Closable},
-    clock::{End, Moment},
+    clock::{End, SleepAwareInstant},
     duration::to_wire,
     permit::{ending, lease::Lease},
 };
@@ -71,7 +71,7 @@ impl Grant {
 
     /// Until when the slots are held if the lease is renewed no more.
     pub(super) fn held_until(&self) -> Option<End> {
-        self.lease.as_ref().map(|lease| Moment::now().lasting(lease.left()))
+        self.lease.as_ref().map(|lease| SleepAwareInstant::now().lasting(lease.left()))
     }
 
     /// Its call has ended in this way, whoever still has a part in the permit.

@@ -6,7 +6,7 @@ use tokio::{sync::watch, task::AbortHandle, time::sleep};
 
 use crate::{
     client::Client,
-    clock::{End, Moment},
+    clock::{End, SleepAwareInstant},
     error::Error,
 };
 
@@ -45,7 +45,7 @@ pub(crate) struct Lease {
 
 impl Lease {
     /// A lease that ends by itself.
-    pub(crate) fn fixed(granted_from: Moment, span: Duration) -> Lease {
+    pub(crate) fn fixed(granted_from: SleepAwareInstant, span: Duration) -> Lease {
         Lease { hold: watch::Sender::new(Hold::Until(granted_from.lasting(safe(span)))), renewal: None }
     }
 
@@ -54,7 +54,7 @@ impl Lease {
         client: Client,
         permit_id: String,
         asked: Option<Duration>,
-        granted_from: Moment,
+        granted_from: SleepAwareInstant,
         span: Duration,
     ) -> Lease {
         let end = granted_from.lasting(safe(span));
@@ -113,7 +113,7 @@ struct Renewal {
 }
 
 impl Renewal {
-    async fn keep(self, mut from: Moment, mut span: Duration) {
+    async fn keep(self, mut from: SleepAwareInstant, mut span: Duration) {
         loop {
             from.lasting(span / RENEW_AFTER).reached().await;
             let end = from.lasting(safe(span));
@@ -129,7 +129,7 @@ impl Renewal {
     }
 
     /// Tries for as long as the lease lasts; none when it is lost. A node that cannot renew it takes nothing of what is sure.
-    async fn renew(&self, end: End) -> Option<(Moment, Duration)> {
+    async fn renew(&self, end: End) -> Option<(SleepAwareInstant, Duration)> {
         while !end.is_over() {
             let renewal = self.client.renew(&self.permit_id).lease_if(self.asked).deadline(end.left());
             match renewal.ask().await {
@@ -165,7 +165,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_fixed_lease_is_lost_at_its_end() {
-        let lease = Lease::fixed(Moment::now(), Duration::from_secs(60));
+        let lease = Lease::fixed(SleepAwareInstant::now(), Duration::from_secs(60));
         assert!(!lease.left().is_zero());
         lease.lost().await;
         assert!(lease.left().is_zero());

@@ -20,7 +20,7 @@ use self::{
 use crate::{
     answer::Answer,
     client::Client,
-    clock::{End, Moment},
+    clock::{End, SleepAwareInstant},
     duration::from_wire,
     error::Unusable,
     permit::{lease::Lease, release::Release},
@@ -59,7 +59,7 @@ impl Permit {
     pub(crate) fn new(
         client: Client,
         granted: v1::GrantedPermit,
-        granted_from: Moment,
+        granted_from: SleepAwareInstant,
         keep: Keep,
     ) -> Permit {
         let id = granted.permit_id;

@@ -8,7 +8,7 @@ use crate::{
     client::{Client, ResponseFuture},
     duration::{from_wire, to_wire},
     error::Error,
-    transport::attempt::{Answered, Repeat, Terms},
+    transport::attempt::{Answered, Repeat, RetryBudget},
 };
 
 /// Extends the lease of a permit that is known by its id; await it for the new lease, from now. A [`Permit`] needs none:
@@ -55,7 +55,7 @@ impl Renew {
     pub(crate) async fn ask(self) -> Result<Answered<Duration>, Error> {
         let Renew { client, request, deadline } = self;
         let answered = client
-            .call(Terms::at_once(deadline, Repeat::Freely), move |attempt| {
+            .call(RetryBudget::at_once(deadline, Repeat::Freely), move |attempt| {
                 let request = attempt.request(request.clone());
                 async move { PermitServiceClient::new(attempt.channel).renew_permit(request).await }
             })

@@ -7,7 +7,7 @@ use tollgate_proto::v1::{AcquirePermitRequest, Outcome};
 
 use super::Shared;
 use crate::{
-    clock::{End, Moment},
+    clock::{End, SleepAwareInstant},
     error::Unusable,
     permit::Permit,
 };
@@ -31,7 +31,7 @@ struct Source {
 impl Source {
     /// What is held for so long at most.
     fn new(permit: &Permit, hold: Duration) -> Source {
-        let held = Moment::now().lasting(hold);
+        let held = SleepAwareInstant::now().lasting(hold);
         let usable_until = permit.dispatch_until().map_or(held, |until| held.or(until));
         Source { permit_id: permit.id().to_owned(), key: permit.key().to_owned(), usable_until }
     }

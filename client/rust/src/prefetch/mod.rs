@@ -13,7 +13,7 @@ pub use self::chunk::Prefetched;
 use self::{chunk::Chunk, sizing::Sizing};
 use crate::{
     acquire::{ask, request::Acquire},
-    clock::Moment,
+    clock::SleepAwareInstant,
     debug::debug,
     error::Error,
     permit::Permit,
@@ -155,7 +155,7 @@ impl Prefetch {
     /// As awaiting a single request, and [`Error::Invalid`] for a resource that cannot be served in advance.
     pub async fn take(&self) -> Result<Prefetched, Error> {
         let Acquire { deadline, wait, .. } = self.shared.unit;
-        let asked_at = Moment::now();
+        let asked_at = SleepAwareInstant::now();
         loop {
             let mut asking = match self.shared.take_or_ask() {
                 Ok(permit) => return Ok(permit),

@@ -7,7 +7,7 @@ use tokio::time::{self, Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use crate::{
-    clock::Moment,
+    clock::SleepAwareInstant,
     duration::jitter,
     error::Error,
     transport::{
@@ -53,9 +53,9 @@ pub(crate) enum Repeat {
 
 /// How long a call may take, and whether it may be made again.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct RetryBudget {
     /// Since when it is asked.
-    asked_at: Moment,
+    asked_at: SleepAwareInstant,
     /// How long all tries may take together, besides the wait.
     deadline: Duration,
     /// How long the server may hold the call back.
@@ -65,28 +65,28 @@ pub(crate) struct Terms {
     backoff: ExponentialBuilder,
 }
 
-impl Terms {
+impl RetryBudget {
     /// Of a call that is answered at once.
-    pub(crate) fn at_once(deadline: Duration, repeat: Repeat) -> Terms {
-        let (asked_at, wait) = (Moment::now(), Duration::ZERO);
-        Terms { asked_at, deadline, wait, purpose: Purpose::Return, repeat, backoff: BACKOFF }
+    pub(crate) fn at_once(deadline: Duration, repeat: Repeat) -> RetryBudget {
+        let (asked_at, wait) = (SleepAwareInstant::now(), Duration::ZERO);
+        RetryBudget { asked_at, deadline, wait, purpose: Purpose::Return, repeat, backoff: BACKOFF }
     }
 
     /// Of one that nobody waits for, and that the cluster could not take promptly.
-    pub(crate) fn seldom(deadline: Duration) -> Terms {
-        Terms { backoff: BACKOFF_IN_BACKGROUND, ..Terms::at_once(deadline, Repeat::Freely) }
+    pub(crate) fn seldom(deadline: Duration) -> RetryBudget {
+        RetryBudget { backoff: BACKOFF_IN_BACKGROUND, ..RetryBudget::at_once(deadline, Repeat::Freely) }
     }
 
     /// Of a request for permits that the server may hold for as long as `wait`.
-    pub(crate) fn acquiring(wait: Duration, deadline: Duration) -> Terms {
+    pub(crate) fn acquiring(wait: Duration, deadline: Duration) -> RetryBudget {
         let purpose = if wait.is_zero() { Purpose::Ask } else { Purpose::Wait };
-        Terms { wait, purpose, ..Terms::at_once(deadline, Repeat::Freely) }
+        RetryBudget { wait, purpose, ..RetryBudget::at_once(deadline, Repeat::Freely) }
     }
 
     /// Of a question whose answer takes long to compute. That is as long as a node that hangs would be silent, so the connection is probed
     /// instead, as when a call waits.
-    pub(crate) fn computing(deadline: Duration) -> Terms {
-        Terms { repeat: Repeat::Reading, ..Terms::acquiring(deadline, Duration::ZERO) }
+    pub(crate) fn computing(deadline: Duration) -> RetryBudget {
+        RetryBudget { repeat: Repeat::Reading, ..RetryBudget::acquiring(deadline, Duration::ZERO) }
     }
 
     /// Refuses a deadline that nobody can meet.
@@ -112,7 +112,7 @@ pub(crate) struct Try {
     /// 1, 2, 3…
     pub(crate) number: u32,
     /// When the first one was made.
-    pub(crate) asked_at: Moment,
+    pub(crate) asked_at: SleepAwareInstant,
     /// It does not leave at `asked_at`: it follows another one, or had to wait for a connection.
     pub(crate) is_delayed: bool,
     timeout: Duration,
@@ -134,7 +134,7 @@ pub(crate) struct Answered<T> {
     /// What it is.
     pub(crate) message: T,
     /// When the first try was made: what the durations in the answer count from.
-    pub(crate) asked_at: Moment,
+    pub(crate) asked_at: SleepAwareInstant,
     /// An earlier try may have taken effect, too.
     pub(crate) repeated: bool,
 }
@@ -174,7 +174,7 @@ impl From<Failed> for Error {
 /// Makes a call. What `ask` does with its [`Try`] must be the same each time, but for the number.
 pub(crate) fn call<T, F>(
     nodes: &Arc<Nodes>,
-    terms: Terms,
+    terms: RetryBudget,
     ask: impl FnMut(Try) -> F,
 ) -> impl Future<Output = Result<Answered<T>, Failed>>
 where
@@ -187,13 +187,13 @@ where
 pub(crate) async fn call_as<'a, T, F>(
     mut waiter: Option<&mut Waiter<'a>>,
     nodes: &'a Arc<Nodes>,
-    terms: Terms,
+    terms: RetryBudget,
     mut ask: impl FnMut(Try) -> F,
 ) -> Result<Answered<T>, Failed>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let Terms { asked_at, wait, purpose, repeat, backoff, .. } = terms;
+    let RetryBudget { asked_at, wait, purpose, repeat, backoff, .. } = terms;
     let ends_at = terms.end();
     let may_wait_until = asked_at.instant() + wait.min(DEADLINE_MAX);
     let mut backoff = backoff.build();

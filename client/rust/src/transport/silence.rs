@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::clock::Moment;
+use crate::clock::SleepAwareInstant;
 
 /// Longer than most failovers take.
 const WARN_AFTER: Duration = Duration::from_secs(3);
@@ -58,7 +58,7 @@ impl Silence {
     }
 
     /// Until when something is tried that was asked then.
-    pub(crate) fn bound(&self, asked_at: Moment, ends_at: Instant) -> Instant {
+    pub(crate) fn bound(&self, asked_at: SleepAwareInstant, ends_at: Instant) -> Instant {
         if self.is_total() { ends_at.min(asked_at.instant() + FIRST_CONTACT) } else { ends_at }
     }
 

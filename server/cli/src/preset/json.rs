@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tollgate_definitions::json::resource;
 use tollgate_vendors::{
-    Condition, HeaderRule, Sign,
+    Condition, HeaderRule, RefusalPattern,
     preset::{Plan, Preset, Presets},
 };
 
@@ -66,7 +66,7 @@ pub fn show(preset: &Preset, of: &Plan) -> Value {
     })
 }
 
-fn sign(sign: &Sign) -> Value {
+fn sign(sign: &RefusalPattern) -> Value {
     json!({
         "status": sign.status,
         "code": sign.code,

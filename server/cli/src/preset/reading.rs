@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tollgate_definitions::text::to_utf8;
 use tollgate_limiter::CallLabel;
-use tollgate_vendors::{Ignored, Report, Standing, VendorResponse};
+use tollgate_vendors::{Ignored, Report, ReportedFigures, VendorResponse};
 
 use super::{
     super::{Failure, Output, duration::human, failure::Code, output::seconds, table::thousands},
@@ -158,7 +158,7 @@ fn concerns(report: &Report) -> Option<Vec<&'static str>> {
     Some(report.concerns.as_ref()?.iter().map(name).collect())
 }
 
-fn left(standing: &Standing) -> String {
+fn left(standing: &ReportedFigures) -> String {
     let parts = [
         standing.remaining.map(|left| format!("{} left", thousands(left))),
         standing.limit.map(|limit| format!("of {}", thousands(limit))),

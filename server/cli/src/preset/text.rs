@@ -4,7 +4,7 @@ use std::slice;
 
 use tollgate_definitions::file;
 use tollgate_vendors::{
-    Condition, HeaderMeaning, HeaderRule, Sign, TimeFormat,
+    Condition, HeaderMeaning, HeaderRule, RefusalPattern, TimeFormat,
     preset::{Plan, Preset, Presets},
 };
 
@@ -77,7 +77,7 @@ fn operations(plan: &Plan) -> Option<String> {
 }
 
 fn signs(preset: &Preset) -> Option<String> {
-    let row = |sign: &Sign| {
+    let row = |sign: &RefusalPattern| {
         let header = sign.header.as_ref().map(condition).unwrap_or_default();
         let limit = sign.limit.as_ref().map(ToString::to_string).unwrap_or_default();
         [sign.status.to_string(), codes(sign), header, limit, waits(sign)]
@@ -91,13 +91,13 @@ fn signs(preset: &Preset) -> Option<String> {
     (!rows.is_empty()).then(|| table(["STATUS", "CODE", "HEADER", "LIMIT", "WAIT"], &rows) + &code_at)
 }
 
-fn codes(sign: &Sign) -> String {
+fn codes(sign: &RefusalPattern) -> String {
     let except = (!sign.except_codes.is_empty()).then(|| format!("not {}", sign.except_codes.join(", ")));
     let part = sign.code_contains.as_ref().map(|part| format!("… {part} …"));
     [sign.code.clone(), part, except].into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
-fn waits(sign: &Sign) -> String {
+fn waits(sign: &RefusalPattern) -> String {
     let at_least = sign.wait.map(human);
     let default = sign.default_wait.map(|wait| format!("{} if not said", human(wait)));
     at_least.into_iter().chain(default).collect::<Vec<_>>().join(", ")

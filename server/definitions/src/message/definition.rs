@@ -3,7 +3,7 @@
 
 use tollgate_limiter::{
     Anchor, Concurrency, Description, Dimension, FixedWindow, Label, LeakyBucket, Limit, LimitKind,
-    LimitName, OperationCost, Resource, ResourceName, Scope, SlidingWindow, Span, TimeZoneName, TokenBucket,
+    LimitName, Nanos, OperationCost, Resource, ResourceName, Scope, SlidingWindow, TimeZoneName, TokenBucket,
 };
 use tollgate_proto::v1;
 
@@ -16,16 +16,16 @@ use super::{
 use crate::text::visible;
 
 // The defaults that `resource.proto` states.
-const DISPATCH_TOLERANCE_MIN: Span = Span::from_millis(200);
-const DISPATCH_TOLERANCE_MAX: Span = Span::from_millis(500);
-const SETTLE_WITHIN: Span = Span::from_secs(60);
+const DISPATCH_TOLERANCE_MIN: Nanos = Nanos::from_millis(200);
+const DISPATCH_TOLERANCE_MAX: Nanos = Nanos::from_millis(500);
+const SETTLE_WITHIN: Nanos = Nanos::from_secs(60);
 /// `Limit.max_scope_values`.
 pub const SCOPE_VALUES: u32 = 10_000;
-const CLOCK_SKEW_MAX: Span = Span::from_secs(1);
+const CLOCK_SKEW_MAX: Nanos = Nanos::from_secs(1);
 const RESOLUTION: u32 = 100;
-const LEASE_DEFAULT: Span = Span::from_secs(60);
-const LEASE_MAX: Span = Span::from_secs(600);
-const GRACE_MAX: Span = Span::from_secs(5);
+const LEASE_DEFAULT: Nanos = Nanos::from_secs(60);
+const LEASE_MAX: Nanos = Nanos::from_secs(600);
+const GRACE_MAX: Nanos = Nanos::from_secs(5);
 
 const KINDS: &str = "token_bucket, leaky_bucket, fixed_window, sliding_window or concurrency";
 pub(super) const SCOPES: &str = "SCOPE_RESOURCE, SCOPE_KEY, SCOPE_CONSUMER or SCOPE_SUBJECT";
@@ -84,7 +84,7 @@ pub(super) fn each<W, T>(wire: Vec<W>, mut read: impl FnMut(usize, W) -> Option<
 
 /// A twentieth of the shortest window, and 500 ms at most. It is 200 ms at least, which the first call of a program takes, and of windows
 /// that would hardly be used then a quarter.
-fn default_tolerance(limits: &[Limit]) -> Span {
+fn default_tolerance(limits: &[Limit]) -> Nanos {
     let windows = limits.iter().filter_map(|limit| match &limit.kind {
         LimitKind::FixedWindow(window) => Some(window.period),
         LimitKind::SlidingWindow(window) => Some(window.period),
@@ -95,8 +95,8 @@ fn default_tolerance(limits: &[Limit]) -> Span {
     })
 }
 
-fn fraction(of: Span, divisor: u64, max: Span) -> Span {
-    Span(of.0 / divisor).min(max)
+fn fraction(of: Nanos, divisor: u64, max: Nanos) -> Nanos {
+    Nanos(of.0 / divisor).min(max)
 }
 
 fn limit(fields: &mut Fields, path: &str, wire: v1::Limit) -> Option<Limit> {
@@ -178,7 +178,7 @@ fn fixed_window(fields: &mut Fields, path: &str, wire: v1::FixedWindow) -> Optio
         None => fields.span(&at("period"), wire.period),
     };
     let skew = match anchor {
-        Anchor::FirstRequest => Span::ZERO,
+        Anchor::FirstRequest => Nanos::ZERO,
         _ => fraction(period, 100, CLOCK_SKEW_MAX),
     };
     let max_clock_skew = fields.span_or(&at("max_clock_skew"), wire.max_clock_skew, skew);
@@ -223,7 +223,7 @@ fn concurrency(fields: &mut Fields, path: &str, wire: v1::Concurrency) -> Concur
         lease_default,
         lease_max,
         grace: read("grace", wire.grace, fraction(lease_default, 10, GRACE_MAX)),
-        counts_after: read("counts_after", wire.counts_after, Span::ZERO),
-        quarantine: read("quarantine", wire.quarantine, Span::ZERO),
+        counts_after: read("counts_after", wire.counts_after, Nanos::ZERO),
+        quarantine: read("quarantine", wire.quarantine, Nanos::ZERO),
     }
 }

@@ -3,7 +3,7 @@
 use std::{fmt, ops::RangeInclusive, time};
 
 use prost_types::Duration;
-use tollgate_limiter::{BadName, Span, Violation};
+use tollgate_limiter::{BadName, Nanos, Violation};
 
 /// Wrong fields in one error, at most. An error travels in headers, which are small; more would not be read anyway.
 pub const VIOLATIONS_MAX: usize = 16;
@@ -75,15 +75,15 @@ impl Fields {
     }
 
     /// A required duration.
-    pub fn span(&mut self, field: &str, duration: Option<Duration>) -> Span {
+    pub fn span(&mut self, field: &str, duration: Option<Duration>) -> Nanos {
         if duration.is_none() {
             self.reject(field, "is required");
         }
-        self.span_or(field, duration, Span::ZERO)
+        self.span_or(field, duration, Nanos::ZERO)
     }
 
-    /// A duration, or the default. Bounds beyond what a [`Span`] can hold are up to the caller.
-    pub fn span_or(&mut self, field: &str, duration: Option<Duration>, default: Span) -> Span {
+    /// A duration, or the default. Bounds beyond what a [`Nanos`] can hold are up to the caller.
+    pub fn span_or(&mut self, field: &str, duration: Option<Duration>, default: Nanos) -> Nanos {
         let Some(duration) = duration else { return default };
         span_of(duration).unwrap_or_else(|problem| {
             self.reject(field, problem);
@@ -96,8 +96,8 @@ impl Fields {
         &mut self,
         field: &str,
         duration: Option<Duration>,
-        allowed: RangeInclusive<Span>,
-    ) -> Option<Span> {
+        allowed: RangeInclusive<Nanos>,
+    ) -> Option<Nanos> {
         let span = self.span_or(field, Some(duration?), *allowed.start());
         if !allowed.contains(&span) {
             let problem = format_args!("must be {} to {}, not {span}", allowed.start(), allowed.end());
@@ -107,12 +107,12 @@ impl Fields {
     }
 }
 
-fn span_of(duration: Duration) -> Result<Span, &'static str> {
+fn span_of(duration: Duration) -> Result<Nanos, &'static str> {
     let signs_differ =
         (duration.seconds < 0 && duration.nanos > 0) || (duration.seconds > 0 && duration.nanos < 0);
     if duration.nanos.unsigned_abs() >= 1_000_000_000 || signs_differ {
         return Err("is not a valid duration: nanos must be below one second, and of the sign of seconds");
     }
     let duration = time::Duration::try_from(duration).map_err(|_| "must not be negative")?;
-    u64::try_from(duration.as_nanos()).map(Span).map_err(|_| "is longer than 584 years")
+    u64::try_from(duration.as_nanos()).map(Nanos).map_err(|_| "is longer than 584 years")
 }

@@ -21,10 +21,10 @@ pub use self::{
 };
 
 use prost_types::Duration;
-use tollgate_limiter::{NANOS_PER_SECOND, Span};
+use tollgate_limiter::{NANOS_PER_SECOND, Nanos};
 
 /// A span as the wire has it.
-pub fn duration(span: Span) -> Duration {
+pub fn duration(span: Nanos) -> Duration {
     Duration {
         // At most 584 years of seconds, and less than a second of nanoseconds.
         seconds: (span.0 / NANOS_PER_SECOND) as i64,

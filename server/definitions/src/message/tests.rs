@@ -1,5 +1,5 @@
 use prost_types::Duration;
-use tollgate_limiter::{Anchor, LimitKind, Span, StoredResource, UnknownOperations};
+use tollgate_limiter::{Anchor, LimitKind, Nanos, StoredResource, UnknownOperations};
 use tollgate_proto::v1::{self, limit::Kind};
 
 use super::*;
@@ -39,17 +39,17 @@ fn concurrency(lease_default: Option<Duration>, lease_max: Option<Duration>) -> 
 #[test]
 fn windows_are_filled_with_their_defaults() {
     let sub_second = defined(sliding(Some(Duration { seconds: 1, nanos: 0 })));
-    assert_eq!(sub_second.dispatch_tolerance, Span::from_millis(200));
+    assert_eq!(sub_second.dispatch_tolerance, Nanos::from_millis(200));
     let LimitKind::SlidingWindow(window) = &sub_second.limits[0].kind else { panic!() };
     assert_eq!((window.resolution, sub_second.limits[0].max_scope_values), (100, 10_000));
-    assert_eq!(sub_second.settle_within, Span::from_secs(60));
+    assert_eq!(sub_second.settle_within, Nanos::from_secs(60));
 
     let shorter = defined(sliding(Some(Duration { seconds: 0, nanos: 400_000_000 })));
-    assert_eq!(shorter.dispatch_tolerance, Span::from_millis(100));
-    assert_eq!(defined(sliding(seconds(3600))).dispatch_tolerance, Span::from_millis(500));
+    assert_eq!(shorter.dispatch_tolerance, Nanos::from_millis(100));
+    assert_eq!(defined(sliding(seconds(3600))).dispatch_tolerance, Nanos::from_millis(500));
     assert_eq!(
         defined(Kind::Concurrency(concurrency(None, None))).dispatch_tolerance,
-        Span::from_millis(500)
+        Nanos::from_millis(500)
     );
 
     let fixed = |anchor: v1::Anchor, period| v1::FixedWindow {
@@ -59,19 +59,19 @@ fn windows_are_filled_with_their_defaults() {
         ..Default::default()
     };
     for (wire, anchor, period, skew) in [
-        (fixed(v1::Anchor::Unspecified, seconds(60)), Anchor::Epoch, 60, Span::from_millis(600)),
-        (fixed(v1::Anchor::Epoch, seconds(3600)), Anchor::Epoch, 3600, Span::from_secs(1)),
-        (fixed(v1::Anchor::FirstRequest, seconds(60)), Anchor::FirstRequest, 60, Span::ZERO),
+        (fixed(v1::Anchor::Unspecified, seconds(60)), Anchor::Epoch, 60, Nanos::from_millis(600)),
+        (fixed(v1::Anchor::Epoch, seconds(3600)), Anchor::Epoch, 3600, Nanos::from_secs(1)),
+        (fixed(v1::Anchor::FirstRequest, seconds(60)), Anchor::FirstRequest, 60, Nanos::ZERO),
         (
             fixed(v1::Anchor::Midnight, None),
             Anchor::Midnight(tollgate_limiter::TimeZoneName::new("UTC").unwrap()),
             86_400,
-            Span::from_secs(1),
+            Nanos::from_secs(1),
         ),
     ] {
         let resource = defined(Kind::FixedWindow(wire));
         let LimitKind::FixedWindow(window) = &resource.limits[0].kind else { panic!() };
-        assert_eq!((&window.anchor, window.period), (&anchor, Span::from_secs(period)));
+        assert_eq!((&window.anchor, window.period), (&anchor, Nanos::from_secs(period)));
         assert_eq!(window.max_clock_skew, skew, "{anchor:?}");
     }
 }
@@ -259,7 +259,7 @@ fn all_wrong_fields_come_at_once_and_their_number_is_bounded() {
 
 #[test]
 fn durations_are_exact_both_ways() {
-    for span in [Span(0), Span(1), Span(999_999_999), Span(1_000_000_000), Span(u64::MAX)] {
+    for span in [Nanos(0), Nanos(1), Nanos(999_999_999), Nanos(1_000_000_000), Nanos(u64::MAX)] {
         let mut fields = Fields::default();
         assert_eq!(fields.span("field", Some(duration(span))), span);
         assert_eq!(fields.finish(Some(())), Ok(()));
@@ -291,7 +291,7 @@ fn budgets_and_queues_are_filled_with_their_defaults() {
     assert_eq!((schedule.time_zone.as_str(), open), ("UTC", vec![(0x7f, 0, 1440), (0x7f, 1110, 1440)]));
     let queueing = defined.queueing;
     assert_eq!((queueing.max_waiters, queueing.max_waiters_per_consumer), (7, 4));
-    assert_eq!(queueing.ageing, Span::from_secs(30));
+    assert_eq!(queueing.ageing, Nanos::from_secs(30));
 }
 
 #[test]

@@ -1,16 +1,16 @@
 //! Resources of which there is always enough, and requests as they come out of the log: what is measured.
 
 use tollgate_limiter::{
-    Acquire, Anchor, CallOutcome, Command, CommandOutcome, CommandResult, Concurrency, Description,
-    FixedWindow, Label, Limit, LimitKind, LimitName, Limiter, PermitId, Queueing, Release, RequestId,
-    Resource, ResourceName, Rules, Scope, SlidingWindow, Span, Stamp, TokenBucket,
+    Acquire, Anchor, CallOutcome, Command, CommandOutcome, CommandResult, Concurrency, FixedWindow, Label,
+    Limit, LimitKind, LimitName, Limiter, LogVersion, Nanos, PermitId, Release, RequestId, Resource,
+    ResourceName, Scope, SlidingWindow, Stamp, TokenBucket,
 };
 
 /// Commands in one entry of the log, as a leader under load packs them.
 pub const COMMANDS: usize = 64;
 
 /// Between two entries: 64,000 permits a second.
-const ENTRY_PERIOD: Span = Span::from_millis(1);
+const ENTRY_PERIOD: Nanos = Nanos::from_millis(1);
 
 const PLENTY: u64 = 1_000_000_000;
 
@@ -23,8 +23,8 @@ pub struct Account {
 
 impl Account {
     /// With so many resources of these limits, nothing acquired yet.
-    pub fn new(resources: usize, limits: &[Limit], settle_within: Span) -> Account {
-        let limiter = Limiter::new(Rules::LATEST);
+    pub fn new(resources: usize, limits: &[Limit], settle_within: Nanos) -> Account {
+        let limiter = Limiter::new(LogVersion::LATEST);
         let mut account = Account { limiter, stamp: Stamp::default(), answers: Vec::with_capacity(COMMANDS) };
         for number in 0..resources {
             let create = Command::from(resource(number, limits, settle_within));
@@ -117,12 +117,12 @@ pub fn one_limit() -> Vec<Limit> {
 
 /// A token bucket, any window of ten seconds, the day, and a bucket for some operations of each consumer.
 pub fn four_limits() -> Vec<Limit> {
-    let ten_seconds = SlidingWindow { amount: PLENTY, period: Span::from_secs(10), resolution: 20 };
+    let ten_seconds = SlidingWindow { amount: PLENTY, period: Nanos::from_secs(10), resolution: 20 };
     let daily = FixedWindow {
         amount: PLENTY,
-        period: Span::from_secs(24 * 3600),
+        period: Nanos::from_secs(24 * 3600),
         anchor: Anchor::Epoch,
-        max_clock_skew: Span::from_secs(1),
+        max_clock_skew: Nanos::from_secs(1),
     };
     let of_a_consumer = Limit {
         operations: vec![Label::new("contacts/*").expect("a valid pattern")],
@@ -140,7 +140,7 @@ pub fn four_limits() -> Vec<Limit> {
 
 /// A bucket that one request empties for as long as anything is measured.
 pub fn exhausted() -> Vec<Limit> {
-    let once = TokenBucket { capacity: 1, refill_amount: 1, refill_period: Span::from_secs(24 * 3600) };
+    let once = TokenBucket { capacity: 1, refill_amount: 1, refill_period: Nanos::from_secs(24 * 3600) };
     vec![limit("burst", LimitKind::TokenBucket(once))]
 }
 
@@ -148,30 +148,21 @@ pub fn exhausted() -> Vec<Limit> {
 pub fn slots() -> Vec<Limit> {
     let slots = Concurrency {
         slots: 1_000,
-        lease_default: Span::from_secs(60),
-        lease_max: Span::from_secs(600),
-        grace: Span::from_secs(1),
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        lease_default: Nanos::from_secs(60),
+        lease_max: Nanos::from_secs(600),
+        grace: Nanos::from_secs(1),
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     };
     vec![limit("concurrent", LimitKind::Concurrency(slots))]
 }
 
 fn bucket(capacity: u64) -> TokenBucket {
-    TokenBucket { capacity, refill_amount: capacity, refill_period: Span::from_secs(1) }
+    TokenBucket { capacity, refill_amount: capacity, refill_period: Nanos::from_secs(1) }
 }
 
 fn limit(name: &str, kind: LimitKind) -> Limit {
-    Limit {
-        name: LimitName::new(name).expect("a valid name"),
-        operations: vec![],
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 1,
-        shadow: false,
-        renamed_from: None,
-        kind,
-    }
+    Limit::new(LimitName::new(name).expect("a valid name"), kind)
 }
 
 fn name(number: usize) -> ResourceName {
@@ -179,20 +170,11 @@ fn name(number: usize) -> ResourceName {
 }
 
 /// As decoded from the log: no text is shared.
-fn resource(number: usize, limits: &[Limit], settle_within: Span) -> Resource {
+fn resource(number: usize, limits: &[Limit], settle_within: Nanos) -> Resource {
     let limits = minicbor::to_vec(limits).expect("definitions can be encoded");
     Resource {
-        name: name(number),
-        limits: minicbor::decode(&limits).expect("as they were encoded"),
-        keys: vec![],
-        dispatch_tolerance: Span::from_millis(500),
+        dispatch_tolerance: Nanos::from_millis(500),
         settle_within,
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
+        ..Resource::new(name(number), minicbor::decode(&limits).expect("as they were encoded"))
     }
 }

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     model::{
-        Acquire, CommandOutcome, CommandResult, Denial, DenialReason, Grant, Label, Rejection, Resource,
-        Scope, SharedResult, Span, Stamp,
+        Acquire, CommandError, CommandOutcome, CommandResult, Denial, DenialReason, Grant, Label, Nanos,
+        Resource, Scope, SharedResult, Stamp,
     },
     state::{Fingerprint, Gate, Place, Remembered, ResourceState},
 };
@@ -105,13 +105,13 @@ impl Limiter {
         among: RangeInclusive<u32>,
         now: Stamp,
         plan: &mut Plan,
-    ) -> Result<Decision, Rejection> {
+    ) -> Result<Decision, CommandError> {
         if let Some(granted) =
             acquire.request_id.as_ref().and_then(|id| self.request_ids.get(id, now.cluster))
         {
             return match Fingerprint::of(acquire) == granted.body {
                 true => Ok(Decision::Replay(self.replay(acquire, granted, now))),
-                false => Err(Rejection::RequestIdReused),
+                false => Err(CommandError::RequestIdReused),
             };
         }
         if let Some(key) = &acquire.coalesce_key
@@ -129,13 +129,13 @@ impl Limiter {
     fn replay(&self, acquire: &Acquire, granted: &Remembered, now: Stamp) -> Grant {
         let held_for = now.cluster.since(granted.granted_at);
         let permit = self.permits.get(granted.permit).filter(|permit| permit.leased);
-        let lease_left = permit.map_or(Span::ZERO, |permit| permit.ends_at.since(now.cluster));
+        let lease_left = permit.map_or(Nanos::ZERO, |permit| permit.ends_at.since(now.cluster));
         let ended = granted.ended || permit.is_some() && lease_left.is_zero();
         let lease_left =
-            if crate::seeded_bug!("replay-promises-a-lease") { Span::from_secs(60) } else { lease_left };
-        let usable = |within: Span| match ended {
-            true => Span::ZERO,
-            false => Span(within.0.saturating_sub(held_for.0)),
+            if crate::seeded_bug!("replay-promises-a-lease") { Nanos::from_secs(60) } else { lease_left };
+        let usable = |within: Nanos| match ended {
+            true => Nanos::ZERO,
+            false => Nanos(within.0.saturating_sub(held_for.0)),
         };
         Grant {
             permit: granted.permit,

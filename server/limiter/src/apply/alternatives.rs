@@ -8,7 +8,7 @@ use super::{
     request,
 };
 use crate::{
-    model::{Acquire, Denial, Rejection, Stamp, Violation},
+    model::{Acquire, CommandError, Denial, Stamp, Violation},
     state::Place,
 };
 
@@ -22,7 +22,7 @@ impl Limiter {
         among: RangeInclusive<u32>,
         now: Stamp,
         plan: &mut Plan,
-    ) -> Result<Result<(), Denial>, Rejection> {
+    ) -> Result<Result<(), Denial>, CommandError> {
         // Nearly all requests have one resource, and no copies of them are made.
         if *among.end() == 0 {
             plan.place = self.check_choice(acquire, 0)?;
@@ -51,19 +51,21 @@ impl Limiter {
 
     /// Finds the resource that the request names as its own or as that alternative, and checks that the
     /// request is valid there.
-    pub(super) fn check_choice(&self, acquire: &Acquire, alternative: u32) -> Result<Place, Rejection> {
+    pub(super) fn check_choice(&self, acquire: &Acquire, alternative: u32) -> Result<Place, CommandError> {
         let missing = || match alternative.checked_sub(1) {
-            None => Rejection::ResourceNotFound,
-            Some(position) => Rejection::AlternativeNotFound { position, resource: acquire.resource.clone() },
+            None => CommandError::ResourceNotFound,
+            Some(position) => {
+                CommandError::AlternativeNotFound { position, resource: acquire.resource.clone() }
+            }
         };
         let place = self.resources.find(&acquire.resource).ok_or_else(missing)?;
-        let wrong = |violation: Violation| Rejection::Invalid(violation.of_alternative(alternative));
+        let wrong = |violation: Violation| CommandError::Invalid(violation.of_alternative(alternative));
         // Checked against the limits as defined: what only exceeds a tightened limit fits again later.
         request::check(self.resources.at(place).defined(), acquire).map_err(wrong)?;
         Ok(place)
     }
 }
 
-fn no_such_alternative() -> Rejection {
-    Rejection::Invalid(Violation::new("alternative", "the request has fewer alternatives"))
+fn no_such_alternative() -> CommandError {
+    CommandError::Invalid(Violation::new("alternative", "the request has fewer alternatives"))
 }

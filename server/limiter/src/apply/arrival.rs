@@ -9,13 +9,13 @@
 
 use super::Limiter;
 use crate::{
-    model::{Anchor, CallOutcome, LimitKind, PermitId, Release, Span, Stamp},
-    rules::Rules,
+    log_version::LogVersion,
+    model::{Anchor, CallOutcome, LimitKind, Nanos, PermitId, Release, Stamp},
     state::{Counters, Permit, ResourceState, terms_of},
 };
 
 /// How long programs count as late after one of them has returned a permit that was too old.
-const LATE_FOR: Span = Span::from_secs(60);
+const LATE_FOR: Nanos = Nanos::from_secs(60);
 
 impl Limiter {
     /// For estimates: ends a permit now, and counts its call as if it were released as served at `ends`.
@@ -41,9 +41,9 @@ pub(super) fn note_release(
     state: &mut ResourceState,
     permit: &Permit,
     outcome: CallOutcome,
-    (rules, now): (Rules, Stamp),
+    (rules, now): (LogVersion, Stamp),
 ) {
-    if rules < Rules::CALLS_COUNT_FROM_THEIR_END {
+    if rules < LogVersion::CALLS_COUNT_FROM_THEIR_END {
         return;
     }
     // The permit of a cancelled request comes back at once. A client's time for a permit ends a little before the tolerance.
@@ -63,8 +63,9 @@ pub(super) fn note_release(
 }
 
 /// The vendor has served the call of the permit: windows that open with a request have opened by then.
-pub(super) fn note_served(state: &mut ResourceState, permit: &Permit, (rules, now): (Rules, Stamp)) {
-    let from_its_end = rules >= Rules::CALLS_COUNT_FROM_THEIR_END && counts_from_its_end(state, permit, now);
+pub(super) fn note_served(state: &mut ResourceState, permit: &Permit, (rules, now): (LogVersion, Stamp)) {
+    let from_its_end =
+        rules >= LogVersion::CALLS_COUNT_FROM_THEIR_END && counts_from_its_end(state, permit, now);
     for debited in &permit.debits {
         let Some(at) = state.position(debited.limit) else { continue };
         let ResourceState { definition, limits, .. } = &mut *state;

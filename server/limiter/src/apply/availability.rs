@@ -1,19 +1,19 @@
-//! Pauses, the states of keys, and the waits that vendors request. None of this touches a permit, a counter
+//! Pauses and the states of keys. None of this touches a permit, a counter
 //! or the definition.
 
 use super::{Limiter, request};
 use crate::{
+    log_version::LogVersion,
     model::{
-        Called, CommandOutcome, CommandResult, HoldBack, Label, Pause, PauseResource, PermitId, Rejection,
-        ResourceName, ResumeResource, SetKeyState, Span, Violation,
+        CommandError, CommandOutcome, CommandResult, Label, Nanos, Pause, PauseResource, PermitId,
+        ResourceName, ResumeResource, SetKeyState, Violation,
     },
-    rules::Rules,
     state::{Availability, ResourceState},
 };
 
 impl Limiter {
     pub(super) fn pause(&mut self, order: &PauseResource) -> CommandResult {
-        check_length(order.pause.left).map_err(Rejection::Invalid)?;
+        check_length(order.pause.left).map_err(CommandError::Invalid)?;
         let now = self.now.cluster;
         self.order(&order.resource, &order.key, |availability| {
             availability.pause(&order.key, &order.pause, now);
@@ -27,7 +27,7 @@ impl Limiter {
         let state = self.ordered(name, key)?;
         let is_affected = |of: &Label| all_keys || of == key;
         let closed = state.conditions.forget(name, is_affected, (newest, now.cluster));
-        if rules >= Rules::REFUSALS_HAVE_A_SCOPE {
+        if rules >= LogVersion::REFUSALS_HAVE_A_SCOPE {
             state.refused.forget(key, is_affected, newest);
         }
         match key.is_empty() {
@@ -45,29 +45,10 @@ impl Limiter {
 
     pub(super) fn set_key_state(&mut self, order: &SetKeyState) -> CommandResult {
         if order.key.is_empty() {
-            return Err(Rejection::Invalid(Violation::new("key", "is required")));
+            return Err(CommandError::Invalid(Violation::new("key", "is required")));
         }
         self.order(&order.resource, &order.key, |availability| {
             availability.set_state(&order.key, order.state);
-        })
-    }
-
-    pub(super) fn hold_back(&mut self, report: &HoldBack) -> CommandResult {
-        let (least, most) = (Pause::SHORTEST, HoldBack::LONGEST);
-        if !(least..=most).contains(&report.wait) {
-            let problem = format!("must be {least} to {most}, not {}", report.wait);
-            return Err(Rejection::Invalid(Violation::new("wait", problem)));
-        }
-        let (resource, key) = match &report.called {
-            Called::Of { resource, key } => (resource.clone(), key.clone()),
-            Called::With(permit) => {
-                let permit = self.live_permit(*permit)?;
-                (permit.resource.clone(), permit.key.clone())
-            }
-        };
-        let now = self.now.cluster;
-        self.order(&resource, &key, |availability| {
-            availability.hold_back(&key, now + report.wait, &report.reason);
         })
     }
 
@@ -84,14 +65,14 @@ impl Limiter {
     }
 
     /// The resource that an operator's order is about, to be changed.
-    fn ordered(&mut self, name: &ResourceName, key: &Label) -> Result<&mut ResourceState, Rejection> {
-        let place = self.resources.find(name).ok_or(Rejection::ResourceNotFound)?;
-        request::check_key(&self.resources.at(place).definition, key).map_err(Rejection::Invalid)?;
+    fn ordered(&mut self, name: &ResourceName, key: &Label) -> Result<&mut ResourceState, CommandError> {
+        let place = self.resources.find(name).ok_or(CommandError::ResourceNotFound)?;
+        request::check_key(&self.resources.at(place).definition, key).map_err(CommandError::Invalid)?;
         Ok(self.resources.at_mut(place))
     }
 }
 
-fn check_length(length: Option<Span>) -> Result<(), Violation> {
+fn check_length(length: Option<Nanos>) -> Result<(), Violation> {
     let (least, most) = (Pause::SHORTEST, Pause::LONGEST);
     match length.filter(|length| !(least..=most).contains(length)) {
         Some(length) => Err(Violation::new("duration", format!("must be {least} to {most}, not {length}"))),

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{Limiter, properties::applied};
 use crate::{model::*, state::MAX_COUNTER_BYTES};
 
-const SECOND: Span = Span::from_secs(1);
+const SECOND: Nanos = Nanos::from_secs(1);
 
 /// Resources, and a clock.
 #[derive(Default)]
@@ -22,29 +22,11 @@ impl Fleet {
         let mut fleet = Fleet::default();
         for (name, scope, kind) in limits {
             let limit = Limit {
-                name: LimitName::new(name).unwrap(),
-                operations: vec![],
-                dimension: None,
                 scope: *scope,
                 max_scope_values: Limit::MAX_SCOPE_VALUES,
-                shadow: false,
-                renamed_from: None,
-                kind: kind.clone(),
+                ..Limit::new(LimitName::new(name).unwrap(), kind.clone())
             };
-            let resource = Resource {
-                name: ResourceName::new(name).unwrap(),
-                limits: vec![limit],
-                keys: vec![],
-                dispatch_tolerance: Span::ZERO,
-                settle_within: Span::from_secs(60),
-                description: Description::default(),
-                budgets: vec![],
-                queueing: Queueing::default(),
-                circuit_breaker: None,
-                feedback: Box::default(),
-                operation_costs: Vec::new(),
-                known_operations: Default::default(),
-            };
+            let resource = Resource::new(ResourceName::new(name).unwrap(), vec![limit]);
             assert!(fleet.apply(&[Command::from(resource)])[0].is_ok());
         }
         fleet
@@ -87,8 +69,8 @@ fn slots() -> LimitKind {
         lease_default: SECOND,
         lease_max: SECOND,
         grace: SECOND,
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     })
 }
 
@@ -105,8 +87,8 @@ fn the_oldest_settleable_permit_of_all_resources_is_forgotten_first() {
     assert!(all_granted(&fleet.acquire("a", 500)));
     assert!(all_granted(&fleet.acquire("b", 501)));
     assert_eq!(fleet.limiter.totals().permits_live, 1_001);
-    assert_eq!(fleet.release(2), Err(Rejection::PermitEnded));
-    assert_eq!(fleet.release(3), Ok(CommandOutcome::Released(Span::ZERO)));
+    assert_eq!(fleet.release(2), Err(CommandError::PermitEnded));
+    assert_eq!(fleet.release(3), Ok(CommandOutcome::Released(Nanos::ZERO)));
     let settleable = |name| {
         let name = ResourceName::new(name).unwrap();
         fleet.limiter.usage(fleet.stamp, &name, None, 1, 1).unwrap().settleable_permits
@@ -114,7 +96,7 @@ fn the_oldest_settleable_permit_of_all_resources_is_forgotten_first() {
     assert_eq!((settleable("a"), settleable("b")), (498, 501));
     // There is room for one again.
     assert!(all_granted(&fleet.acquire("b", 1)));
-    assert_eq!(fleet.release(4), Ok(CommandOutcome::Released(Span::ZERO)));
+    assert_eq!(fleet.release(4), Ok(CommandOutcome::Released(Nanos::ZERO)));
 }
 
 #[test]
@@ -123,7 +105,7 @@ fn leases_are_refused_while_all_resources_have_as_many_as_they_may() {
     let mut fleet = Fleet::with(&[("a", whole, slots()), ("b", whole, slots()), ("c", whole, bucket())]);
     assert!(all_granted(&fleet.acquire("a", 500)));
     assert!(all_granted(&fleet.acquire("b", 500)));
-    let full = [Err(Rejection::TooManyLeases { max: 1_000 })];
+    let full = [Err(CommandError::TooManyLeases { max: 1_000 })];
     let before = fleet.limiter.clone();
     assert_eq!(fleet.acquire("b", 1), full);
     assert_eq!(fleet.limiter.resources, before.resources);
@@ -143,7 +125,7 @@ fn leases_are_refused_while_all_resources_have_as_many_as_they_may() {
         matches!(&answers[0], Ok(CommandOutcome::Granted(grant)) if grant.alternative == 1),
         "{answers:?}"
     );
-    assert_eq!(fleet.release(1), Ok(CommandOutcome::Released(Span::ZERO)));
+    assert_eq!(fleet.release(1), Ok(CommandOutcome::Released(Nanos::ZERO)));
     assert!(all_granted(&fleet.acquire("b", 1)));
     // Leases that ran out count while their slots are kept.
     fleet.stamp = fleet.stamp.after(SECOND);
@@ -167,7 +149,7 @@ fn counters_of_all_resources_are_bounded_and_idle_ones_make_room_wherever_they_a
     assert!(full.contains(&fleet.limiter.totals().counter_bytes));
     let Command::Acquire(another) = acquire("b", "another") else { unreachable!() };
     let refused = fleet.apply(&[Command::Acquire(another.clone())]);
-    assert_eq!(refused, [Err(Rejection::TooManyCounters { max_bytes: MAX_COUNTER_BYTES })]);
+    assert_eq!(refused, [Err(CommandError::TooManyCounters { max_bytes: MAX_COUNTER_BYTES })]);
     // Consumers that already have a counter are still granted permits.
     assert!(all_granted(&fleet.acquire("b", 200)));
 
@@ -175,7 +157,7 @@ fn counters_of_all_resources_are_bounded_and_idle_ones_make_room_wherever_they_a
     fleet.stamp = fleet.stamp.after(SECOND + SECOND);
     let mut others = Vec::new();
     for number in 0..200 {
-        fleet.stamp = fleet.stamp.after(Span::from_millis(1));
+        fleet.stamp = fleet.stamp.after(Nanos::from_millis(1));
         others.push(acquire("b", &format!("other{number}")));
     }
     assert!(all_granted(&fleet.apply(&others)));
@@ -194,7 +176,7 @@ fn definitions_that_would_take_too_many_counters_are_refused() {
     let update = UpdateResource { resource: finer, generation: stored.generation };
     let before = fleet.limiter.clone();
     let refused = fleet.apply(&[Command::from(update)]);
-    let full = [Err(Rejection::TooManyCounters { max_bytes: MAX_COUNTER_BYTES })];
+    let full = [Err(CommandError::TooManyCounters { max_bytes: MAX_COUNTER_BYTES })];
     assert_eq!(refused, full);
     assert_eq!(fleet.limiter.resources, before.resources);
 

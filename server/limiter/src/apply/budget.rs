@@ -29,7 +29,7 @@
 use super::{budget_claim::Claim, operations, request::Demand};
 use crate::{
     model::{
-        Acquire, Budget, BudgetCause, BudgetName, Label, Limit, LimitKind, LimitName, Resource, Span, Stamp,
+        Acquire, Budget, BudgetCause, BudgetName, Label, Limit, LimitKind, LimitName, Nanos, Resource, Stamp,
         Violation,
     },
     state::ResourceState,
@@ -60,9 +60,9 @@ impl<'a> BudgetContext<'a> {
     }
 
     /// How long from `at` until the consumer's budget opens.
-    pub(super) fn opens_in(&self, at: Stamp) -> Span {
+    pub(super) fn opens_in(&self, at: Stamp) -> Nanos {
         let schedule = self.own.and_then(|budget| budget.schedule.as_ref());
-        schedule.map_or(Span::ZERO, |schedule| schedule.opens_in(at.wall))
+        schedule.map_or(Nanos::ZERO, |schedule| schedule.opens_in(at.wall))
     }
 
     /// How long from `at` until budgets let the demand pass, if nothing else changes, and why not before; opening hours
@@ -72,7 +72,7 @@ impl<'a> BudgetContext<'a> {
         state: &ResourceState,
         demand: &Demand,
         at: Stamp,
-    ) -> Option<(Span, BudgetCause)> {
+    ) -> Option<(Nanos, BudgetCause)> {
         let claim = Claim::new(self, state, demand);
         let (ceiling, reserve) = (claim.ceiling_wait(at), claim.reserve_wait(at));
         let wait = match ceiling >= reserve {
@@ -88,7 +88,7 @@ impl<'a> BudgetContext<'a> {
         state: &ResourceState,
         demand: &Demand,
         at: Stamp,
-    ) -> (Option<&'a BudgetName>, Option<Span>) {
+    ) -> (Option<&'a BudgetName>, Option<Nanos>) {
         let claim = Claim::new(self, state, demand);
         let own = self.own.filter(|_| claim.has_share());
         (own.map(|own| &own.name), claim.covered_in(at))

@@ -2,12 +2,12 @@
 
 use super::{budget::BudgetContext, request::Demand};
 use crate::{
-    counter::{RateCounter, Terms, following, parts_per_unit, share_parts},
-    model::{Budget, Concurrency, LimitKind, Resource, Span, Stamp, WallTime},
+    counter::{CounterParams, RateCounter, following, parts_per_unit, share_parts},
+    model::{Budget, Concurrency, LimitKind, Nanos, Resource, Stamp, WallTime},
     state::{Counters, LimitState, ResourceState, Share},
 };
 
-const NEVER: Span = Span::MAX;
+const NEVER: Nanos = Nanos::MAX;
 
 /// Moments that are tried: opening hours that begin and end, windows that pass. Beyond them the answer is
 /// early, never late.
@@ -17,7 +17,7 @@ const ROUNDS_MAX: usize = 64;
 pub(super) struct Claim<'a> {
     resource: &'a Resource,
     limit: &'a LimitState,
-    terms: Terms<'a>,
+    terms: CounterParams<'a>,
     demand: &'a Demand,
     own: Option<&'a Share>,
 }
@@ -40,9 +40,9 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until its own budget's reserve covers it; `None`: never.
-    pub(super) fn covered_in(&self, at: Stamp) -> Option<Span> {
+    pub(super) fn covered_in(&self, at: Stamp) -> Option<Nanos> {
         match self.is_covered(at) {
-            true => Some(Span::ZERO),
+            true => Some(Nanos::ZERO),
             false => Some(self.own_reserve_wait(at)).filter(|wait| *wait < NEVER),
         }
     }
@@ -53,8 +53,8 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until it fits under its own budget's ceiling.
-    pub(super) fn ceiling_wait(&self, at: Stamp) -> Span {
-        let Some(share) = self.own else { return Span::ZERO };
+    pub(super) fn ceiling_wait(&self, at: Stamp) -> Nanos {
+        let Some(share) = self.own else { return Nanos::ZERO };
         match &share.used {
             Counters::Slots(_) => self.slots_wait(share, &share.ceiling, at),
             Counters::Rate(used) => {
@@ -66,11 +66,11 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until its own budget's reserve covers it, or the others' reserves leave enough for it.
-    pub(super) fn reserve_wait(&self, at: Stamp) -> Span {
+    pub(super) fn reserve_wait(&self, at: Stamp) -> Nanos {
         if crate::seeded_bug!("reserve-ignored") || self.others().next().is_none() {
-            return Span::ZERO;
+            return Nanos::ZERO;
         }
-        let mut after = Span::ZERO;
+        let mut after = Nanos::ZERO;
         for _ in 0..ROUNDS_MAX {
             let then = at.after(after);
             if self.passes(then) {
@@ -82,38 +82,38 @@ impl<'a> Claim<'a> {
     }
 
     /// The next moment at which a demand may pass that does not pass now: nothing improves for it before.
-    fn next_chance(&self, at: Stamp) -> Span {
+    fn next_chance(&self, at: Stamp) -> Nanos {
         let own = self.own_reserve_wait(at).min(self.reserves_change_in(at));
         let wait = match self.terms.kind {
             LimitKind::TokenBucket(_) => self.refilled_in(at, own),
             _ => self.room_in(at).min(own),
         };
-        wait.max(Span(1))
+        wait.max(Nanos(1))
     }
 
     /// How long until the bucket has room beside the others' reserves, or `own` if that is less.
     ///
     /// Until the bucket is full, what it gains is no less than what all reserves gain; so once it has room it keeps it, and
     /// the first such moment is found by bisection. After that nothing but their own reserves can get better.
-    fn refilled_in(&self, at: Stamp, own: Span) -> Span {
-        let full_in = self.whole().map_or(Span::ZERO, |whole| whole.fresh_in(self.terms, at));
+    fn refilled_in(&self, at: Stamp, own: Nanos) -> Nanos {
+        let full_in = self.whole().map_or(Nanos::ZERO, |whole| whole.fresh_in(self.terms, at));
         let (mut before, mut after) = (0, own.0.min(full_in.0));
-        if !self.passes(at.after(Span(after))) {
+        if !self.passes(at.after(Nanos(after))) {
             return own;
         }
         while after - before > 1 {
             let middle = before + (after - before) / 2;
-            match self.passes(at.after(Span(middle))) {
+            match self.passes(at.after(Nanos(middle))) {
                 true => after = middle,
                 false => before = middle,
             }
         }
-        Span(after)
+        Nanos(after)
     }
 
     /// How long until a window, or slots, have room beside what is left of the others' reserves now. It only becomes more,
     /// unless hours begin or end.
-    fn room_in(&self, at: Stamp) -> Span {
+    fn room_in(&self, at: Stamp) -> Nanos {
         let kept = u64::try_from(self.kept_for_others(at)).unwrap_or(u64::MAX);
         let wanted = self.demand.amount.saturating_add(kept);
         match (&self.limit.counters, self.terms.kind) {
@@ -133,7 +133,7 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until its own budget's reserve covers the whole amount.
-    fn own_reserve_wait(&self, at: Stamp) -> Span {
+    fn own_reserve_wait(&self, at: Stamp) -> Nanos {
         let Some((share, reserve)) = self.own.and_then(|share| Some((share, share.reserve.as_ref()?))) else {
             return NEVER;
         };
@@ -147,21 +147,21 @@ impl<'a> Claim<'a> {
         }
     }
 
-    fn slots_wait(&self, share: &Share, terms: &LimitKind, at: Stamp) -> Span {
+    fn slots_wait(&self, share: &Share, terms: &LimitKind, at: Stamp) -> Nanos {
         let Some(concurrency) = terms.concurrency() else { return NEVER };
         match share.slots(&self.demand.scope_value) {
             Some(slots) => {
                 slots.earliest(concurrency, at.cluster).map_or(NEVER, |earliest| earliest.since(at.cluster))
             }
-            None => Span::ZERO,
+            None => Nanos::ZERO,
         }
     }
 
     /// How long until the hours of a budget with a reserve begin or end, so that it is kept or no longer kept.
-    fn reserves_change_in(&self, at: Stamp) -> Span {
+    fn reserves_change_in(&self, at: Stamp) -> Nanos {
         let schedules = self.others().filter_map(|(share, _)| self.budget(share)?.schedule.as_ref());
         let changes = schedules.filter_map(|schedule| schedule.next_change(at.wall));
-        let wait = |change: WallTime| Span(change.0.saturating_sub(at.wall.0).cast_unsigned());
+        let wait = |change: WallTime| Nanos(change.0.saturating_sub(at.wall.0).cast_unsigned());
         changes.map(wait).min().unwrap_or(NEVER)
     }
 
@@ -258,11 +258,11 @@ impl<'a> Claim<'a> {
     }
 
     /// The terms of a share.
-    fn of<'k>(&self, kind: &'k LimitKind) -> Terms<'k> {
-        Terms { kind, dispatch_tolerance: self.terms.dispatch_tolerance }
+    fn of<'k>(&self, kind: &'k LimitKind) -> CounterParams<'k> {
+        CounterParams { kind, dispatch_tolerance: self.terms.dispatch_tolerance }
     }
 }
 
-fn until(earliest: Option<Stamp>, at: Stamp) -> Span {
+fn until(earliest: Option<Stamp>, at: Stamp) -> Nanos {
     earliest.map_or(NEVER, |earliest| earliest.cluster.since(at.cluster))
 }

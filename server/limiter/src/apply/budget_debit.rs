@@ -2,7 +2,7 @@
 
 use super::{budget::BudgetContext, request::Demand};
 use crate::{
-    counter::{Debit, RateCounter, Terms, parts_per_unit, share_parts},
+    counter::{CounterParams, Debit, RateCounter, parts_per_unit, share_parts},
     model::{ClusterTime, Label, PermitId, Scope, Stamp},
     state::{
         BudgetDebit, ByConsumer, Counters, Debited, LimitState, MAX_CONSUMERS, Scoped, Share, ShareDebit,
@@ -22,7 +22,7 @@ pub(super) enum Settlement {
 /// A limit's own counter, which those of budgets follow.
 #[derive(Clone, Copy)]
 pub(super) struct Whole<'a> {
-    pub terms: Terms<'a>,
+    pub terms: CounterParams<'a>,
     /// Absent when it is idle.
     pub counter: Option<&'a RateCounter>,
 }
@@ -116,8 +116,8 @@ impl Share {
 }
 
 impl Share {
-    fn note_end(&mut self, terms: Terms, value: &Label, debit: &ShareDebit, now: Stamp) {
-        let of = |kind| Terms { kind, ..terms };
+    fn note_end(&mut self, terms: CounterParams, value: &Label, debit: &ShareDebit, now: Stamp) {
+        let of = |kind| CounterParams { kind, ..terms };
         if let Counters::Rate(counters) = &mut self.used
             && let Some(counter) = counters.get_mut(value)
         {
@@ -139,7 +139,7 @@ impl Settlement {
         }
     }
 
-    fn settle(self, counter: &mut RateCounter, terms: Terms, debit: &mut Debit, now: Stamp) {
+    fn settle(self, counter: &mut RateCounter, terms: CounterParams, debit: &mut Debit, now: Stamp) {
         match self {
             Settlement::NotSent => counter.refund(terms, debit, now),
             Settlement::Weighs(amount) => counter.correct(terms, debit, amount, now),
@@ -149,7 +149,7 @@ impl Settlement {
 
 impl LimitState {
     /// Settles what a permit was debited of the limit and of budgets.
-    pub(super) fn settle(&mut self, terms: Terms, debited: &mut Debited, to: Settlement, now: Stamp) {
+    pub(super) fn settle(&mut self, terms: CounterParams, debited: &mut Debited, to: Settlement, now: Stamp) {
         let LimitState { counters, shares, by_consumer, .. } = self;
         let Counters::Rate(counters) = counters else { return };
         let Debited { scope_value: value, debit, budget, .. } = debited;
@@ -179,7 +179,7 @@ impl LimitState {
 
 impl LimitState {
     /// The call of a permit has ended, so that it arrives no later than now: neither the limit nor budgets count it for longer.
-    pub(super) fn note_end(&mut self, terms: Terms, debited: &Debited, now: Stamp) {
+    pub(super) fn note_end(&mut self, terms: CounterParams, debited: &Debited, now: Stamp) {
         let LimitState { counters, shares, by_consumer, .. } = self;
         let Counters::Rate(counters) = counters else { return };
         let Debited { scope_value: value, debit, budget, .. } = debited;
@@ -203,8 +203,8 @@ impl LimitState {
 
 impl<'a> Whole<'a> {
     /// The terms of a share.
-    fn of(&self, kind: &'a crate::model::LimitKind) -> Terms<'a> {
-        Terms { kind, ..self.terms }
+    fn of(&self, kind: &'a crate::model::LimitKind) -> CounterParams<'a> {
+        CounterParams { kind, ..self.terms }
     }
 
     /// Changes a rate counter that follows this one. A value that has none, because it was idle, gets one if the change makes
@@ -214,9 +214,9 @@ impl<'a> Whole<'a> {
         &self,
         counters: &mut Scoped<RateCounter, K>,
         key: &K,
-        terms: Terms,
+        terms: CounterParams,
         now: Stamp,
-        change: impl FnOnce(&mut RateCounter, Terms),
+        change: impl FnOnce(&mut RateCounter, CounterParams),
     ) {
         let follow =
             |counter: &mut RateCounter| self.counter.into_iter().for_each(|whole| counter.follow(whole));

@@ -4,10 +4,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{Limiter, budget};
 use crate::{
-    counter::{RateCounter, Terms, following, parts_per_unit},
+    counter::{CounterParams, RateCounter, following, parts_per_unit},
     model::{
-        Budget, BudgetFigures, BudgetShare, BudgetUse, ConsumerFigures, ConsumerUse, Label, LimitKind, Scope,
-        Span, Stamp,
+        Budget, BudgetFigures, BudgetShare, BudgetUse, ConsumerFigures, ConsumerUse, Label, LimitKind, Nanos,
+        Scope, Stamp,
     },
     state::{Counters, LimitState, ResourceState, Scoped, Share},
 };
@@ -95,7 +95,7 @@ pub(super) fn budgets(
         BudgetFigures {
             budget: budget.name.clone(),
             open: schedule.is_none_or(|schedule| schedule.is_open(now.wall)),
-            changes_in: change.map(|change| Span(change.0.saturating_sub(now.wall.0).cast_unsigned())),
+            changes_in: change.map(|change| Nanos(change.0.saturating_sub(now.wall.0).cast_unsigned())),
             uses: (0..state.limits.len()).flat_map(|at| uses(state, at, budget, wanted, max, now)).collect(),
         }
     };
@@ -154,11 +154,11 @@ fn rate_use(state: &ResourceState, at: usize, share: &Share, value: &Label, now:
     let dispatch_tolerance = state.definition.dispatch_tolerance;
     let whole = counters.get(value);
     let left = |reserve: &LimitKind| {
-        let terms = Terms { kind: reserve, dispatch_tolerance };
+        let terms = CounterParams { kind: reserve, dispatch_tolerance };
         let left = following(share.covered.get(value), whole, terms, now).parts_left(terms, now);
         u64::try_from(left / parts_per_unit(reserve)).unwrap_or(0)
     };
-    let terms = Terms { kind: &share.ceiling, dispatch_tolerance };
+    let terms = CounterParams { kind: &share.ceiling, dispatch_tolerance };
     let used = following(used.get(value), whole, terms, now).used(terms, now);
     (share.reserve.as_ref().map_or(0, left), used)
 }

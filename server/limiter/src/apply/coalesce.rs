@@ -10,11 +10,12 @@
 
 use super::{Limiter, acquire::Decision};
 use crate::{
+    log_version::LogVersion,
     model::{
-        Acquire, CallOutcome, CallResult, CoalesceKey, CommandOutcome, CommandResult, Denial, DenialReason,
-        InvalidateResults, PermitId, Rejection, Release, ResourceName, SharedResult, Span, Stamp, Violation,
+        Acquire, CallOutcome, CallResult, CoalesceKey, CommandError, CommandOutcome, CommandResult, Denial,
+        DenialReason, InvalidateResults, Nanos, PermitId, Release, ResourceName, SharedResult, Stamp,
+        Violation,
     },
-    rules::Rules,
     state::{Kept, MAX_CALLS, MAX_RESULT_BYTES, Permit, ResourceState, ResultEnds},
 };
 
@@ -28,10 +29,10 @@ impl Limiter {
         acquire: &Acquire,
         key: &CoalesceKey,
         now: Stamp,
-    ) -> Result<Option<Decision>, Rejection> {
+    ) -> Result<Option<Decision>, CommandError> {
         if !acquire.alternatives.is_empty() {
             let problem = "cannot be combined with alternatives: a key belongs to one resource";
-            return Err(Rejection::Invalid(Violation::new("coalesce_key", problem)));
+            return Err(CommandError::Invalid(Violation::new("coalesce_key", problem)));
         }
         let coalesced = &self.resources.at(self.check_choice(acquire, 0)?).coalesced;
         if let Some(kept) = coalesced.result(key, now.cluster) {
@@ -40,7 +41,7 @@ impl Limiter {
         }
         match coalesced.call(key, now.cluster) {
             Some(call) => Ok(Some(Decision::Deny(call_under_way(call.free_at.since(now.cluster))))),
-            None if coalesced.is_full() => Err(Rejection::TooManyCoalescedCalls { max: MAX_CALLS as u64 }),
+            None if coalesced.is_full() => Err(CommandError::TooManyCoalescedCalls { max: MAX_CALLS as u64 }),
             None => Ok(None),
         }
     }
@@ -58,7 +59,7 @@ impl Limiter {
     }
 
     pub(super) fn invalidate_results(&mut self, order: &InvalidateResults) -> CommandResult {
-        let state = self.resources.get_mut(&order.resource).ok_or(Rejection::ResourceNotFound)?;
+        let state = self.resources.get_mut(&order.resource).ok_or(CommandError::ResourceNotFound)?;
         let results = state.coalesced.results().filter(|(key, _)| order.keys.contain(key));
         let results: Vec<_> = results.map(|(key, kept)| (key.clone(), kept.until)).collect();
         if !state.coalesced.is_empty() {
@@ -130,9 +131,9 @@ pub(super) fn forget_results(ends: &mut ResultEnds, resource: &ResourceName, sta
 }
 
 /// A result is for permits that others may wait for, and for calls that came to an answer.
-pub(super) fn check_result(rules: Rules, permit: &Permit, release: &Release) -> Result<(), Violation> {
+pub(super) fn check_result(rules: LogVersion, permit: &Permit, release: &Release) -> Result<(), Violation> {
     let Some(result) = &release.result else { return Ok(()) };
-    let lasts_a_month = rules >= Rules::RESULTS_LAST_A_MONTH;
+    let lasts_a_month = rules >= LogVersion::RESULTS_LAST_A_MONTH;
     let most = if lasts_a_month { CallResult::TTL_MAX } else { CallResult::TTL_MAX_AT_FIRST };
     let least = CallResult::TTL_MIN;
     if permit.coalesce_key.is_none() {
@@ -148,7 +149,7 @@ pub(super) fn check_result(rules: Rules, permit: &Permit, release: &Release) -> 
     Ok(())
 }
 
-fn call_under_way(free_in: Span) -> Denial {
+fn call_under_way(free_in: Nanos) -> Denial {
     Denial {
         limit: None,
         exhausted: Vec::new(),

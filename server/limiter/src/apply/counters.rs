@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Limiter, budget::BudgetContext, request::Demand};
 use crate::{
-    model::{Acquire, Rejection, TokenId, TokenQuota},
+    model::{Acquire, CommandError, TokenId, TokenQuota},
     state::{Counted, MAX_COUNTER_BYTES, ResourceState},
 };
 
@@ -65,7 +65,7 @@ impl CounterBytes {
     }
 }
 
-pub(super) const TOO_MANY: Rejection = Rejection::TooManyCounters { max_bytes: MAX_COUNTER_BYTES };
+pub(super) const TOO_MANY: CommandError = CommandError::TooManyCounters { max_bytes: MAX_COUNTER_BYTES };
 
 impl Limiter {
     /// Makes room for the counters that the grant needs. A shadow limit that gets none does not count the
@@ -74,7 +74,7 @@ impl Limiter {
         &mut self,
         acquire: &Acquire,
         demands: &mut [Demand],
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), CommandError> {
         let (token, share) = (acquire.token, self.share(acquire.token, MAX_COUNTER_BYTES));
         if !self.counter_bytes.is_full(token, share) || !self.lack_counters(acquire, demands).any(|_| true) {
             return Ok(());
@@ -88,7 +88,7 @@ impl Limiter {
             if !is_shadow {
                 return Err(match self.counter_bytes.is_full(None, 0) {
                     true => TOO_MANY,
-                    false => Rejection::TokenQuotaExceeded { of: TokenQuota::CounterBytes, max: share },
+                    false => CommandError::TokenQuotaExceeded { of: TokenQuota::CounterBytes, max: share },
                 });
             }
             demands[demand].fits = false;

@@ -5,7 +5,7 @@
 //! machine. It protects against faults and bugs, not against somebody who forges answers.
 
 use crate::model::{
-    CommandOutcome, CommandResult, Denial, DenialReason, Grant, Pause, Rejection, Stamp, StoredResource,
+    CommandError, CommandOutcome, CommandResult, Denial, DenialReason, Grant, Pause, Stamp, StoredResource,
 };
 
 /// The finalizer of SplitMix64 (Steele, Lea, Flood, 2014, "Fast splittable pseudorandom number generators") over the
@@ -87,26 +87,26 @@ fn fold_pause(digest: u64, pause: &Pause) -> u64 {
     fold(digest, pause.left.map_or(u64::MAX, |left| left.0))
 }
 
-fn kind(rejection: &Rejection) -> u64 {
+fn kind(rejection: &CommandError) -> u64 {
     match rejection {
-        Rejection::ResourceNotFound => 0,
-        Rejection::ResourceExists => 1,
-        Rejection::StaleGeneration { .. } => 2,
-        Rejection::TooManyResources { .. } => 3,
-        Rejection::TooManyScopeValues { .. } => 4,
-        Rejection::Invalid(_) => 5,
-        Rejection::RequestIdReused => 6,
-        Rejection::PermitNotFound => 7,
-        Rejection::PermitEnded => 8,
-        Rejection::PermitWithoutLease => 9,
-        Rejection::KeyDisabled => 10,
-        Rejection::AlternativeNotFound { .. } => 11,
-        Rejection::TooManyCoalescedCalls { .. } => 14,
-        Rejection::TooManyLeases { .. } => 15,
-        Rejection::TooManyCounters { .. } => 16,
-        Rejection::TokenExists => 17,
-        Rejection::TokenNotFound => 18,
-        Rejection::TooManyTokens { .. } => 19,
-        Rejection::TokenQuotaExceeded { .. } => 20,
+        CommandError::ResourceNotFound => 0,
+        CommandError::ResourceExists => 1,
+        CommandError::StaleGeneration { .. } => 2,
+        CommandError::TooManyResources { .. } => 3,
+        CommandError::TooManyScopeValues { .. } => 4,
+        CommandError::Invalid(_) => 5,
+        CommandError::RequestIdReused => 6,
+        CommandError::PermitNotFound => 7,
+        CommandError::PermitEnded => 8,
+        CommandError::PermitWithoutLease => 9,
+        CommandError::KeyDisabled => 10,
+        CommandError::AlternativeNotFound { .. } => 11,
+        CommandError::TooManyCoalescedCalls { .. } => 14,
+        CommandError::TooManyLeases { .. } => 15,
+        CommandError::TooManyCounters { .. } => 16,
+        CommandError::TokenExists => 17,
+        CommandError::TokenNotFound => 18,
+        CommandError::TooManyTokens { .. } => 19,
+        CommandError::TokenQuotaExceeded { .. } => 20,
     }
 }

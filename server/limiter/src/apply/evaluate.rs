@@ -3,7 +3,7 @@
 use super::{budget::BudgetContext, request::Demand};
 use crate::{
     counter::RateCounter,
-    model::{BudgetCause, Denial, DenialReason, ExhaustedLimit, Label, Span, Stamp},
+    model::{BudgetCause, Denial, DenialReason, ExhaustedLimit, Label, Nanos, Stamp},
     state::{Counters, Gate, ResourceState},
 };
 
@@ -12,7 +12,7 @@ use crate::{
 const RETRY_ROUNDS_MAX: usize = 256;
 
 /// The request is for more than the limit ever has, because it was tightened, until an operator changes that.
-const NEVER: Span = Span::MAX;
+const NEVER: Nanos = Nanos::MAX;
 
 /// Marks which demands fit now; the denial if an enforced one does not, if the consumer's budget is closed, or if the gate is
 /// not open.
@@ -33,7 +33,7 @@ pub(super) fn evaluate(
         demand.fits = room_in.is_zero() && budget.is_none();
         let budget = match closed {
             Some(opens_in) => {
-                let allowed_in = budget.map_or(Span::ZERO, |(allowed_in, _)| allowed_in);
+                let allowed_in = budget.map_or(Nanos::ZERO, |(allowed_in, _)| allowed_in);
                 Some((opens_in.max(allowed_in), BudgetCause::Schedule))
             }
             None => budget,
@@ -54,9 +54,9 @@ pub(super) fn evaluate(
             let budget = budget_context
                 .and_then(|budget_context| budget_context.own)
                 .map(|budget| budget.name.clone());
-            (limit, retry_after(Span::ZERO), DenialReason::BudgetExhausted { budget })
+            (limit, retry_after(Nanos::ZERO), DenialReason::BudgetExhausted { budget })
         }
-        Gate::Open => (limit, retry_after(Span::ZERO), reason(state, binding, now)),
+        Gate::Open => (limit, retry_after(Nanos::ZERO), reason(state, binding, now)),
         Gate::Shut { reason, opens_in } => (None, opens_in.and_then(retry_after), reason),
     };
     Err(Denial { limit, exhausted, retry_after, reason, alternative: 0 })
@@ -90,7 +90,7 @@ pub(super) fn available(state: &ResourceState, demand: &Demand, now: Stamp) -> i
 }
 
 /// How long from `at` until one limit has room, if nothing else changes.
-fn wait(state: &ResourceState, demand: &Demand, at: Stamp) -> Span {
+fn wait(state: &ResourceState, demand: &Demand, at: Stamp) -> Nanos {
     let terms = state.terms(demand.limit);
     let blocked_for = state.limits[demand.limit].reported.wait(&demand.scope_value, at.cluster);
     let earliest = match &state.limits[demand.limit].counters {
@@ -115,9 +115,9 @@ fn retry_after(
     state: &ResourceState,
     demands: &[Demand],
     budget_context: Option<&BudgetContext>,
-    opens_in: Span,
+    opens_in: Nanos,
     now: Stamp,
-) -> Span {
+) -> Nanos {
     let enforced = |demand: &&Demand| !state.definition.limits[demand.limit].shadow;
     let mut after = opens_in;
     for _ in 0..RETRY_ROUNDS_MAX {
@@ -126,7 +126,7 @@ fn retry_after(
         let allowed_in = budget_context.map(|budget_context| {
             let budgets =
                 demands.iter().filter(enforced).filter_map(|demand| budget_context.wait(state, demand, at));
-            budgets.map(|(wait, _)| wait).fold(budget_context.opens_in(at), Span::max)
+            budgets.map(|(wait, _)| wait).fold(budget_context.opens_in(at), Nanos::max)
         });
         let more = room_in.max(allowed_in).unwrap_or_default();
         if more.is_zero() {
@@ -145,7 +145,7 @@ fn retry_after(
 fn describe(
     state: &ResourceState,
     demand: &Demand,
-    (room_in, budget): (Span, Option<(Span, BudgetCause)>),
+    (room_in, budget): (Nanos, Option<(Nanos, BudgetCause)>),
     now: Stamp,
 ) -> ExhaustedLimit {
     let limit = &state.definition.limits[demand.limit];

@@ -12,11 +12,12 @@ use super::{
 };
 use crate::{
     counter::{RateCounter, Slots},
+    log_version::LogVersion,
     model::{
-        Acquire, COALESCED_LEASE_DEFAULT, CallChange, ClusterTime, CommandOutcome, CommandResult, Grant,
-        Label, LimitKind, LimitUsage, PermitId, Rejection, Resource, Scope, Slot, Span, Stamp, TokenQuota,
+        Acquire, COALESCED_LEASE_DEFAULT, CallChange, ClusterTime, CommandError, CommandOutcome,
+        CommandResult, Grant, Label, LimitKind, LimitUsage, Nanos, PermitId, Resource, Scope, Slot, Stamp,
+        TokenQuota,
     },
-    rules::Rules,
     state::{
         Counters, Debited, Debits, Fingerprint, Hold, Holds, LimitState, MAX_LEASED_IN_ALL, MAX_REQUEST_IDS,
         MAX_SETTLEABLE, Permit, Permits, Remembered, ResourceState, terms_of,
@@ -28,7 +29,7 @@ impl Limiter {
         match plan.alternative {
             0 => self.grant_choice(whole, whole, plan),
             other => {
-                let choice = whole.choice(other).ok_or(Rejection::ResourceNotFound)?;
+                let choice = whole.choice(other).ok_or(CommandError::ResourceNotFound)?;
                 self.grant_choice(whole, &choice, plan)
             }
         }
@@ -45,10 +46,10 @@ impl Limiter {
         let is_coalesced = acquire.coalesce_key.is_some();
         let leased = is_coalesced || demands.iter().any(|demand| is_slot(&state.definition, demand));
         if leased && self.permits.leased() >= MAX_LEASED_IN_ALL {
-            return Err(Rejection::TooManyLeases { max: MAX_LEASED_IN_ALL as u64 });
+            return Err(CommandError::TooManyLeases { max: MAX_LEASED_IN_ALL as u64 });
         }
         if leased && acquire.token.is_some_and(|token| self.permits.leased_by(token) >= share_of_leases) {
-            return Err(Rejection::TokenQuotaExceeded { of: TokenQuota::Leases, max: share_of_leases });
+            return Err(CommandError::TokenQuotaExceeded { of: TokenQuota::Leases, max: share_of_leases });
         }
         let counted = state.counted();
         let has_room = make_room(state, demands, now);
@@ -164,7 +165,7 @@ fn remember(state: &mut ResourceState, permits: &mut Permits, id: PermitId, perm
 
 /// Makes room for the counter that each scoped limit needs. A shadow limit that gets none does not count the
 /// request.
-fn make_room(state: &mut ResourceState, demands: &mut [Demand], now: Stamp) -> Result<(), Rejection> {
+fn make_room(state: &mut ResourceState, demands: &mut [Demand], now: Stamp) -> Result<(), CommandError> {
     let ResourceState { definition, limits, .. } = state;
     for demand in demands.iter_mut().filter(|demand| demand.fits) {
         let limit = &definition.limits[demand.limit];
@@ -178,7 +179,7 @@ fn make_room(state: &mut ResourceState, demands: &mut [Demand], now: Stamp) -> R
             }
         };
         if !admitted && !limit.shadow {
-            return Err(Rejection::TooManyScopeValues { limit: limit.name.clone(), max });
+            return Err(CommandError::TooManyScopeValues { limit: limit.name.clone(), max });
         }
         demand.fits = admitted;
     }
@@ -192,7 +193,7 @@ fn debit(
     consumer: &Label,
     demands: &[Demand],
     (permit, lease_end): (PermitId, ClusterTime),
-    (rules, now): (Rules, Stamp),
+    (rules, now): (LogVersion, Stamp),
     (mut debits, holds): (Option<&mut Debits>, &mut Holds),
 ) {
     let ResourceState { definition, limits, .. } = state;
@@ -209,11 +210,12 @@ fn debit(
             Counters::Rate(counters) => {
                 let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(terms, now));
                 let debit = counter.debit(terms, demand.amount, now);
-                if rules >= Rules::CALLS_MAY_NOT_ARRIVE && !crate::seeded_bug!("first-call-counts-as-arrived")
+                if rules >= LogVersion::CALLS_MAY_NOT_ARRIVE
+                    && !crate::seeded_bug!("first-call-counts-as-arrived")
                 {
                     counter.expect_report(&debit);
                 }
-                if rules >= Rules::BUCKETS_EXPECT_LATE_CALLS {
+                if rules >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
                     // Reserves must be there at any time. While they are not used, they are room for late calls, too.
                     counter.expect_late_calls(
                         !definition.has_reserves_of(&definition.limits[demand.limit].name),
@@ -230,8 +232,8 @@ fn debit(
             Counters::Slots(counters) => {
                 let Some(concurrency) = kind.concurrency() else { continue };
                 let kept_for = match concurrency.grace + concurrency.quarantine {
-                    _ if crate::seeded_bug!("no-grace") => Span::ZERO,
-                    kept_for if crate::seeded_bug!("grace-overstays") => kept_for + Span::from_secs(1),
+                    _ if crate::seeded_bug!("no-grace") => Nanos::ZERO,
+                    kept_for if crate::seeded_bug!("grace-overstays") => kept_for + Nanos::from_secs(1),
                     kept_for => kept_for,
                 };
                 let reclaim_at = lease_end + kept_for;
@@ -255,7 +257,7 @@ fn is_slot(resource: &Resource, demand: &Demand) -> bool {
 
 /// How long slots are held: the requested lease, or the smallest default of the limits that apply. Shadow
 /// limits count only where no other limit gives a lease, and then only up to their own maximum.
-fn lease(resource: &Resource, demands: &[Demand], asked: Option<Span>) -> Option<Span> {
+fn lease(resource: &Resource, demands: &[Demand], asked: Option<Nanos>) -> Option<Nanos> {
     let held = demands.iter().filter(|demand| demand.fits);
     let concurrency = |demand: &Demand| resource.limits[demand.limit].kind.concurrency();
     let enforced = held.clone().filter(|demand| is_slot(resource, demand)).filter_map(concurrency);
@@ -267,8 +269,8 @@ fn lease(resource: &Resource, demands: &[Demand], asked: Option<Span>) -> Option
 
 /// How soon the call must arrive: within the tolerance, wherever calls are counted. A tolerance of zero means
 /// that the client wants no such deadline: no call could meet it.
-fn use_within(resource: &Resource, demands: &[Demand], rules: Rules) -> Option<Span> {
-    let counts_calls = |kind: &LimitKind| match rules >= Rules::BUCKETS_EXPECT_LATE_CALLS {
+fn use_within(resource: &Resource, demands: &[Demand], rules: LogVersion) -> Option<Nanos> {
+    let counts_calls = |kind: &LimitKind| match rules >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
         true => kind.concurrency().is_none(),
         false => kind.is_window(),
     };

@@ -58,15 +58,15 @@ use self::{counters::CounterBytes, last_entry::LastEntry};
 pub use self::{
     monitoring::{ResourceFigures, ResourcesCopy},
     obstacle::Obstacle,
-    queue_view::{Freed, Grouping, Line, Passage, Signature},
+    queue_view::{BlockingKey, Freed, Grouping, Line, Passage},
     spelling::Spelling,
 };
 use crate::{
+    log_version::LogVersion,
     model::{
         CallChange, CircuitChange, CircuitState, ClusterTime, Command, CommandResult, PermitId, RequestId,
         ResourceName, ResourcePattern, Stamp, StoredResource, Tokens,
     },
-    rules::Rules,
     state::{ByToken, Permits, READ_AHEAD, RequestIds, Resources, ResultEnds},
 };
 
@@ -105,8 +105,8 @@ pub struct Limiter {
     #[n(9)]
     swept: Option<ResourceName>,
     /// Nothing is written for the first rules: they were there before there were numbers.
-    #[cbor(n(10), default, skip_if = "Rules::are_first")]
-    rules: Rules,
+    #[cbor(n(10), default, skip_if = "LogVersion::are_first")]
+    rules: LogVersion,
     /// Nothing is written before there was one.
     #[cbor(n(11), default, skip_if = "Tokens::never_were")]
     tokens: Tokens,
@@ -142,17 +142,17 @@ pub struct Totals {
 
 impl Limiter {
     /// An empty state, to which commands are applied by these rules.
-    pub fn new(rules: Rules) -> Limiter {
+    pub fn new(rules: LogVersion) -> Limiter {
         Limiter { rules, ..Limiter::default() }
     }
 
     /// The rules by which commands are applied.
-    pub fn rules(&self) -> Rules {
+    pub fn rules(&self) -> LogVersion {
         self.rules
     }
 
     /// From here on, commands are applied by these rules. They never fall.
-    pub fn follow_rules(&mut self, rules: Rules) {
+    pub fn follow_rules(&mut self, rules: LogVersion) {
         self.rules = self.rules.max(rules);
     }
 
@@ -327,7 +327,6 @@ impl Limiter {
             Command::PauseResource(order) => self.pause(order),
             Command::ResumeResource(order) => self.resume(order),
             Command::SetKeyState(order) => self.set_key_state(order),
-            Command::HoldBack(report) => self.hold_back(report),
             Command::InvalidateResults(order) => self.invalidate_results(order),
             Command::Report(report) => self.report(report),
             Command::CreateToken(token) => self.create_token(token),

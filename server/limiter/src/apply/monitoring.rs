@@ -2,7 +2,7 @@
 
 use super::{Limiter, usage};
 use crate::{
-    model::{DenialReason, Label, LimitFigures, PaceStatus, ResourceName, Scope, Span, Stamp},
+    model::{DenialReason, Label, LimitFigures, Nanos, PaceStatus, ResourceName, Scope, Stamp},
     state::{Gate, ResourceState, Resources},
 };
 
@@ -20,13 +20,13 @@ pub struct ResourceFigures {
     pub name: ResourceName,
     /// One for each limit, in the resource's order, with how long it takes until all of it is available again (of slots nobody knows).
     /// A limit that counts each key has all its keys; one that counts each consumer or subject has the fullest, without its name.
-    pub limits: Vec<(LimitFigures, Option<Span>)>,
+    pub limits: Vec<(LimitFigures, Option<Nanos>)>,
     /// The keys with which nothing is granted, whatever the limits say, and why; empty: the resource has no keys.
     pub stopped: Vec<(Label, DenialReason)>,
     /// The keys that are paced; empty: the resource as a whole.
     pub paced: Vec<(Label, PaceStatus)>,
     /// The longest wait of calls that the vendor refused while others go on; zero if they are only paced, none if there are none.
-    pub refused_wait: Option<Span>,
+    pub refused_wait: Option<Nanos>,
 }
 
 impl Limiter {
@@ -54,7 +54,7 @@ fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
     });
     let conditions = state.conditions.describe(definition, now.cluster).into_iter();
     let refused = state.refused.describe(now.cluster).into_iter();
-    let waits = refused.map(|refused| refused.pause.and_then(|pause| pause.left).unwrap_or(Span::ZERO));
+    let waits = refused.map(|refused| refused.pause.and_then(|pause| pause.left).unwrap_or(Nanos::ZERO));
     ResourceFigures {
         name: definition.name.clone(),
         limits: (0..state.limits.len()).map(|at| limit(state, at, now)).collect(),
@@ -64,7 +64,7 @@ fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
     }
 }
 
-fn limit(state: &ResourceState, at: usize, now: Stamp) -> (LimitFigures, Option<Span>) {
+fn limit(state: &ResourceState, at: usize, now: Stamp) -> (LimitFigures, Option<Nanos>) {
     let limit = &state.definition.limits[at];
     let counts_keys = limit.scope == Scope::Key;
     let max = if counts_keys { state.definition.keys.len() } else { 1 };

@@ -10,13 +10,13 @@ use super::{
 use crate::{
     model::{
         Acquire, BudgetCause, BudgetName, CallScope, Denial, DenialReason, ExhaustedLimit, Label, LimitName,
-        Resource, Scope, Span, Stamp,
+        Nanos, Resource, Scope, Stamp,
     },
     state::{Gate, ResourceState},
 };
 
 /// How often a request is checked that waits for one key while the vendor refuses it with another.
-const OTHER_KEYS_EVERY: Span = Span::from_millis(100);
+const OTHER_KEYS_EVERY: Nanos = Nanos::from_millis(100);
 
 /// What blocks a denied request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Obstacle {
     pub line: Line,
     /// How long until the line frees, if nobody else acquires or releases anything and no operator gives an
     /// order: exact, or sooner where no release wakes the line. Absent where only an order frees it.
-    pub frees_in: Option<Span>,
+    pub frees_in: Option<Nanos>,
 }
 
 impl Limiter {

@@ -19,12 +19,12 @@ use super::{
     request::{CallLabels, Demand},
 };
 use crate::{
+    log_version::LogVersion,
     model::{
-        Acquire, Budget, BudgetName, CallOutcome, CallScope, CallShapes, CoalesceKey, Command, CommandResult,
-        Denial, Label, Limit, LimitKind, LimitName, PermitId, Queueing, Rejection, Release, Report, Resource,
-        ResourceName, Scope, Span, Stamp, VendorAnswer,
+        Acquire, Budget, BudgetName, CallOutcome, CallScope, CallShapes, CoalesceKey, Command, CommandError,
+        CommandResult, Denial, Label, Limit, LimitKind, LimitName, Nanos, PermitId, Queueing, Release,
+        Report, Resource, ResourceName, Scope, Stamp, VendorAnswer,
     },
-    rules::Rules,
     state::{ResourceState, Resources, Shared},
 };
 
@@ -73,14 +73,14 @@ pub struct Passage {
     pub amount: u64,
     /// How long until the reserve of the consumer's budget covers the request, so that it no longer passes
     /// this line. Absent where that never happens; only set for lines of limits themselves.
-    pub covered_in: Option<Span>,
+    pub covered_in: Option<Nanos>,
 }
 
 /// What a request draws on under one definition: the key that it pins, the counters of the limits that apply,
 /// the coalesced call that it makes or waits for, and the labels by which the vendor refuses calls now. Requests with
 /// the same signature are blocked by the same things.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Signature {
+pub struct BlockingKey {
     key: Label,
     /// By position of the limit; the value is empty for the whole resource, and by key when any would do.
     counters: Box<[(u16, Label)]>,
@@ -97,7 +97,7 @@ pub struct Grouping {
     refused: CallShapes,
 }
 
-impl Signature {
+impl BlockingKey {
     /// Whether the request pins one of the resource's keys.
     pub fn pins_key(&self) -> bool {
         !self.key.is_empty()
@@ -132,7 +132,7 @@ impl Limiter {
         stamp: Stamp,
         acquire: &Acquire,
         alternative: u32,
-    ) -> Result<Result<Vec<Passage>, Denial>, Rejection> {
+    ) -> Result<Result<Vec<Passage>, Denial>, CommandError> {
         let passages = |plan: &Plan| {
             let choice = acquire.choice(alternative);
             let state = choice.as_ref().and_then(|choice| self.resources.get(&choice.resource));
@@ -154,9 +154,9 @@ impl Limiter {
 
     /// What decides which requests of a consumer queue up behind one another. Empty if the resource does not
     /// exist.
-    pub fn signature(&self, acquire: &Acquire, alternative: u32) -> Signature {
-        let Some(acquire) = acquire.choice(alternative) else { return Signature::default() };
-        let Some(resource) = self.definition(&acquire.resource) else { return Signature::default() };
+    pub fn signature(&self, acquire: &Acquire, alternative: u32) -> BlockingKey {
+        let Some(acquire) = acquire.choice(alternative) else { return BlockingKey::default() };
+        let Some(resource) = self.definition(&acquire.resource) else { return BlockingKey::default() };
         let cost = operations::cost(resource, &acquire);
         let counters = (0..).zip(&resource.limits).filter_map(|(position, limit)| {
             let value = match limit.scope {
@@ -174,7 +174,7 @@ impl Limiter {
         let call = CallLabels::of(&acquire, &acquire.key).scope();
         let refused = refused.iter().flat_map(|shapes| shapes.iter()).map(|shape| call.in_shape(shape));
         let (counters, refused) = (counters.collect(), refused.collect());
-        Signature { key: acquire.key.clone(), counters, coalesce_key, refused }
+        BlockingKey { key: acquire.key.clone(), counters, coalesce_key, refused }
     }
 
     /// What the command, which is about to be applied, will free. A request that takes any key waits in the
@@ -187,7 +187,7 @@ impl Limiter {
                 let changes_pace = changes_pace(release.outcome, release.answer.as_deref());
                 let differs = release.cost.is_some() || !release.amounts.is_empty();
                 let frees = release.outcome == CallOutcome::NotSent
-                    || self.rules >= Rules::CALLS_COUNT_FROM_THEIR_END && was_answered(release.outcome);
+                    || self.rules >= LogVersion::CALLS_COUNT_FROM_THEIR_END && was_answered(release.outcome);
                 (release.permit, differs || frees, changes_pace)
             }
             Command::Report(report) => return self.freed_by_report(report),
@@ -249,7 +249,7 @@ impl Limiter {
 
     /// Whether the resource loses much of its rate if nothing is granted for so long while requests wait. A leaky bucket saves
     /// nothing up for later, a token bucket no more than what it does not keep back for late calls.
-    pub fn loses_rate(&self, name: &ResourceName, idle: Span) -> bool {
+    pub fn loses_rate(&self, name: &ResourceName, idle: Nanos) -> bool {
         let Some(resource) = self.definition(name) else { return false };
         resource.limits.iter().filter(|limit| !limit.shadow).any(|limit| {
             let (spacing, saved_up) = match &limit.kind {
@@ -408,7 +408,7 @@ fn passages(state: &ResourceState, consumer: &Label, demands: &[Demand], now: St
             if budget.is_some() {
                 pass(scope_value, budget.cloned());
             }
-            if covered_in != Some(Span::ZERO) {
+            if covered_in != Some(Nanos::ZERO) {
                 pass(scope_value, None);
             }
         }

@@ -3,14 +3,14 @@
 
 use super::{operations::applies, report::Call, request::CallLabels, vendor_figures::position};
 use crate::{
+    log_version::LogVersion,
     model::{CallLabel, CallOutcome, CallScope, Limit, PermitId, Scope, Stamp, VendorAnswer},
-    rules::Rules,
     state::{Rates, RefusalWait, ResourceState, rate},
 };
 
 /// The calls that a refusal concerns, if those are not all calls of the key.
 pub(super) fn concerned(state: &ResourceState, call: &Call, answer: &VendorAnswer) -> Option<CallScope> {
-    if call.rules < Rules::REFUSALS_HAVE_A_SCOPE || call.outcome != CallOutcome::Throttled {
+    if call.rules < LogVersion::REFUSALS_HAVE_A_SCOPE || call.outcome != CallOutcome::Throttled {
         return None;
     }
     let definition = &state.definition;

@@ -12,11 +12,11 @@ use super::{
     vendor_figures,
 };
 use crate::{
+    log_version::LogVersion,
     model::{
-        CallChange, CallOutcome, CommandOutcome, CommandResult, MAX_AMOUNT, PermitId, Rejection, Release,
+        CallChange, CallOutcome, CommandError, CommandOutcome, CommandResult, MAX_AMOUNT, PermitId, Release,
         Stamp, Violation,
     },
-    rules::Rules,
     state::{Counters, LimitState, Permit, ResourceState, terms_of},
 };
 
@@ -36,10 +36,10 @@ impl Limiter {
     pub(super) fn release(&mut self, release: &Release) -> CommandResult {
         let now = self.now;
         let permit = self.live_permit(release.permit)?;
-        let place = self.resources.find(&permit.resource).ok_or(Rejection::PermitEnded)?;
-        check(self.rules, self.resources.at(place), permit, release).map_err(Rejection::Invalid)?;
+        let place = self.resources.find(&permit.resource).ok_or(CommandError::PermitEnded)?;
+        check(self.rules, self.resources.at(place), permit, release).map_err(CommandError::Invalid)?;
 
-        let mut permit = self.permits.remove(release.permit).ok_or(Rejection::PermitEnded)?;
+        let mut permit = self.permits.remove(release.permit).ok_or(CommandError::PermitEnded)?;
         let state = self.resources.at_mut(place);
         if permit.leased {
             state.leased.remove(&release.permit);
@@ -66,7 +66,7 @@ impl Limiter {
             caller: CallLabels::with(&permit),
         };
         let newest = PermitId(self.permits_granted);
-        if *outcome == CallOutcome::NotSent && self.rules >= Rules::UNSENT_CALLS_HAVE_NO_RATE {
+        if *outcome == CallOutcome::NotSent && self.rules >= LogVersion::UNSENT_CALLS_HAVE_NO_RATE {
             state.conditions.not_sent(&permit.key, weighed, permit.granted_at, now.cluster);
             if let Some(refused) = state.refused.get_mut() {
                 refused.not_sent(&call.caller.scope(), weighed, permit.granted_at, now.cluster);
@@ -77,7 +77,7 @@ impl Limiter {
         }
         let circuit_change = report::apply_feedback(state, &call, answer.as_deref(), newest, now);
         arrival::note_release(state, &permit, *outcome, (self.rules, now));
-        if self.rules >= Rules::RELEASED_KEYS_ARE_REMEMBERED
+        if self.rules >= LogVersion::RELEASED_KEYS_ARE_REMEMBERED
             && !permit.key.is_empty()
             && !crate::seeded_bug!("released-keys-are-forgotten")
         {
@@ -97,7 +97,12 @@ impl Limiter {
     }
 }
 
-fn check(rules: Rules, state: &ResourceState, permit: &Permit, release: &Release) -> Result<(), Violation> {
+fn check(
+    rules: LogVersion,
+    state: &ResourceState,
+    permit: &Permit,
+    release: &Release,
+) -> Result<(), Violation> {
     if let Some(cost) = release.cost.filter(|cost| *cost > MAX_AMOUNT) {
         return Err(Violation::new("cost", format!("must be 0 to {MAX_AMOUNT}, not {cost}")));
     }

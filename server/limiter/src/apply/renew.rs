@@ -3,8 +3,8 @@
 use super::{Limiter, request};
 use crate::{
     model::{
-        COALESCED_LEASE_DEFAULT, CommandOutcome, CommandResult, KeyState, LEASE_MAX, LEASE_MIN, Label,
-        PermitId, Rejection, Renew, ResourceName, Span, Violation,
+        COALESCED_LEASE_DEFAULT, CommandError, CommandOutcome, CommandResult, KeyState, LEASE_MAX, LEASE_MIN,
+        Label, Nanos, PermitId, Renew, ResourceName, Violation,
     },
     state::{Permit, ResourceState},
 };
@@ -13,19 +13,19 @@ impl Limiter {
     pub(super) fn renew(&mut self, renew: &Renew) -> CommandResult {
         let now = self.now.cluster;
         let permit = match crate::seeded_bug!("no-fence-on-renew") {
-            true => self.permits.get(renew.permit).ok_or(Rejection::PermitEnded)?,
+            true => self.permits.get(renew.permit).ok_or(CommandError::PermitEnded)?,
             false => self.live_permit(renew.permit)?,
         };
         if !permit.leased {
-            return Err(Rejection::PermitWithoutLease);
+            return Err(CommandError::PermitWithoutLease);
         }
-        let state = self.resources.get(&permit.resource).ok_or(Rejection::PermitEnded)?;
+        let state = self.resources.get(&permit.resource).ok_or(CommandError::PermitEnded)?;
         if state.availability.state(&permit.key) == KeyState::Disabled {
-            return Err(Rejection::KeyDisabled);
+            return Err(CommandError::KeyDisabled);
         }
-        let lease = lease(state, permit, renew.lease).map_err(Rejection::Invalid)?;
+        let lease = lease(state, permit, renew.lease).map_err(CommandError::Invalid)?;
         let ends_at = match crate::seeded_bug!("renewal-shortens") {
-            true => now + Span(lease.0 / 2),
+            true => now + Nanos(lease.0 / 2),
             false => permit.ends_at.max(now + lease),
         };
         let (resource, holds) = (permit.resource.clone(), permit.holds.clone());
@@ -54,18 +54,18 @@ impl Limiter {
     }
 
     /// The permit, if it was ever granted and has not ended.
-    pub(super) fn live_permit(&self, id: PermitId) -> Result<&Permit, Rejection> {
+    pub(super) fn live_permit(&self, id: PermitId) -> Result<&Permit, CommandError> {
         if !self.was_granted(id) {
-            return Err(Rejection::PermitNotFound);
+            return Err(CommandError::PermitNotFound);
         }
-        self.permits.live(id, self.now.cluster).ok_or(Rejection::PermitEnded)
+        self.permits.live(id, self.now.cluster).ok_or(CommandError::PermitEnded)
     }
 }
 
 /// The requested lease, checked against the limits whose slots are held; else the smallest of their defaults.
 /// A coalesced call without slots has a default of its own. If a change of the resource has removed all these
 /// limits, there is no default, and the rest of the lease stays as it is.
-fn lease(state: &ResourceState, permit: &Permit, asked: Option<Span>) -> Result<Span, Violation> {
+fn lease(state: &ResourceState, permit: &Permit, asked: Option<Nanos>) -> Result<Nanos, Violation> {
     if let Some(lease) = asked.filter(|lease| !(LEASE_MIN..=LEASE_MAX).contains(lease)) {
         return Err(Violation::new("lease", format!("must be {LEASE_MIN} to {LEASE_MAX}, not {lease}")));
     }
@@ -79,5 +79,5 @@ fn lease(state: &ResourceState, permit: &Permit, asked: Option<Span>) -> Result<
     }
     let of_call =
         (permit.coalesce_key.is_some() && permit.holds.is_empty()).then_some(COALESCED_LEASE_DEFAULT);
-    Ok(asked.or(default).or(of_call).unwrap_or(Span::ZERO))
+    Ok(asked.or(default).or(of_call).unwrap_or(Nanos::ZERO))
 }

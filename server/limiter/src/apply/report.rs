@@ -9,12 +9,12 @@ use super::{
     vendor_figures,
 };
 use crate::{
+    log_version::LogVersion,
     model::{
-        CallChange, CallOutcome, Called, CircuitChange, CommandOutcome, CommandResult, FeedbackRules,
-        HoldBack, Label, Pause, PermitId, Rejection, Report, Resource, ResourceName, Span, Stamp,
-        VendorAnswer, Violation,
+        CallChange, CallOutcome, CallTarget, CircuitChange, CommandError, CommandOutcome, CommandResult,
+        FeedbackRules, Label, Nanos, Pause, PermitId, Report, Resource, ResourceName, Stamp, VendorAnswer,
+        Violation,
     },
-    rules::Rules,
     state::{Gate, Permit, RefusalWait, ReleasedCall, ResourceState},
 };
 
@@ -27,7 +27,7 @@ pub(super) struct Call<'a> {
     /// The outcome was reported before, and counts only once.
     pub was_reported: bool,
     /// The rules by which the report is applied.
-    pub rules: Rules,
+    pub rules: LogVersion,
     /// The permit, while it is remembered.
     pub granted: Option<&'a Permit>,
     /// Who called what. For a permit that is not remembered, this is only what the report says; what the
@@ -37,10 +37,10 @@ pub(super) struct Call<'a> {
 
 impl Limiter {
     /// The rules for feedback on calls of a resource, or on the call of a permit that is remembered.
-    pub fn feedback_rules(&self, called: &Called) -> Option<&FeedbackRules> {
+    pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
         let resource = match called {
-            Called::With(permit) => &self.permits.get(*permit)?.resource,
-            Called::Of { resource, .. } => resource,
+            CallTarget::With(permit) => &self.permits.get(*permit)?.resource,
+            CallTarget::Of { resource, .. } => resource,
         };
         self.resources.get(resource).map(|state| &*state.definition.feedback)
     }
@@ -51,21 +51,21 @@ impl Limiter {
     }
 
     pub(super) fn report(&mut self, report: &Report) -> CommandResult {
-        check(&report.answer).map_err(Rejection::Invalid)?;
-        let state = self.resources.get(&report.resource).ok_or(Rejection::ResourceNotFound)?;
-        request::check_key(&state.definition, &report.key).map_err(Rejection::Invalid)?;
+        check(&report.answer).map_err(CommandError::Invalid)?;
+        let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
+        request::check_key(&state.definition, &report.key).map_err(CommandError::Invalid)?;
         // A permit was granted for what it says: a change of the resource does not stop reports on it.
         if report.permit.is_none() {
-            known_operations::check(&state.definition, &report.operation).map_err(Rejection::Invalid)?;
+            known_operations::check(&state.definition, &report.operation).map_err(CommandError::Invalid)?;
         }
         if report.permit.is_some_and(|permit| !self.was_granted(permit)) {
-            return Err(Rejection::PermitNotFound);
+            return Err(CommandError::PermitNotFound);
         }
         let permit = report.permit.and_then(|id| self.permits.get(id));
         let released = report.permit.and_then(|id| state.released.get(id)).cloned();
         if permit.is_some_and(|permit| permit.resource != report.resource) {
             let problem = "is the id of a permit of another resource";
-            return Err(Rejection::Invalid(Violation::new("permit_id", problem)));
+            return Err(CommandError::Invalid(Violation::new("permit_id", problem)));
         }
         if report.permit.is_some()
             && permit.is_none()
@@ -74,7 +74,7 @@ impl Limiter {
             && !state.definition.keys.is_empty()
         {
             let problem = "is required: the permit is not remembered";
-            return Err(Rejection::Invalid(Violation::new("key", problem)));
+            return Err(CommandError::Invalid(Violation::new("key", problem)));
         }
         let Report { operation, consumer, subject, .. } = report;
         let key = match (permit, &released) {
@@ -86,7 +86,7 @@ impl Limiter {
         let was_reported_on_permit = report.permit.is_some_and(|id| self.permits.note_report(id, is_trouble));
         let granted = report.permit.and_then(|id| self.permits.get(id));
         let (rules, now, newest) = (self.rules, self.now, PermitId(self.permits_granted));
-        let state = self.resources.get_mut(&report.resource).ok_or(Rejection::ResourceNotFound)?;
+        let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
         let troubled = report.permit.filter(|_| is_trouble);
         let is_repeated = troubled.is_some_and(|id| state.conditions.note_trouble(id));
         let was_reported = was_reported_on_permit || is_repeated && granted.is_none();
@@ -122,7 +122,7 @@ impl Limiter {
         let caller = CallLabels { key: &key, ..call.caller };
         let shut_for = match request::gate(state, &caller, now.cluster) {
             Gate::Shut { opens_in: Some(opens_in), .. } => opens_in,
-            Gate::Shut { opens_in: None, .. } | Gate::Open => Span::ZERO,
+            Gate::Shut { opens_in: None, .. } | Gate::Open => Nanos::ZERO,
         };
         self.note_circuit_changes(circuit_change);
         Ok(CommandOutcome::Reported(shut_for))
@@ -211,7 +211,7 @@ pub(super) fn is_trouble(outcome: CallOutcome) -> bool {
 
 /// Repeats the checks of the wire: what is in the log is checked all the same.
 pub(super) fn check(answer: &VendorAnswer) -> Result<(), Violation> {
-    let (least, most) = (Pause::SHORTEST, HoldBack::LONGEST);
+    let (least, most) = (Pause::SHORTEST, VendorAnswer::LONGEST_WAIT);
     if let Some(wait) = answer.wait.filter(|wait| !(least..=most).contains(wait)) {
         return Err(Violation::new("wait", format!("must be {least} to {most}, not {wait}")));
     }

@@ -8,8 +8,8 @@ use super::{budget::BudgetContext, known_operations, operations};
 use crate::{
     counter::most,
     model::{
-        Acquire, CallScope, ClusterTime, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Resource, Scope,
-        Span, Violation,
+        Acquire, CallScope, ClusterTime, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource,
+        Scope, Violation,
     },
     state::{Gate, Permit, ResourceState},
 };
@@ -164,7 +164,7 @@ pub(super) fn check_key(resource: &Resource, key: &Label) -> Result<(), Violatio
 }
 
 /// Rejects a lease that the limit could not give.
-pub(super) fn check_lease(limit: &Limit, lease: Option<Span>) -> Result<(), Violation> {
+pub(super) fn check_lease(limit: &Limit, lease: Option<Nanos>) -> Result<(), Violation> {
     let (Some(concurrency), Some(lease)) = (limit.kind.concurrency(), lease) else { return Ok(()) };
     if lease < LEASE_MIN || lease > concurrency.lease_max {
         let most = concurrency.lease_max;

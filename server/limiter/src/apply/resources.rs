@@ -3,7 +3,7 @@
 use super::{Limiter, coalesce::forget_results, counters::TOO_MANY};
 use crate::{
     model::{
-        CommandOutcome, CommandResult, DeleteResource, Rejection, Resource, TokenId, TokenQuota,
+        CommandError, CommandOutcome, CommandResult, DeleteResource, Resource, TokenId, TokenQuota,
         UpdateResource, Violation,
     },
     state::{Counted, MAX_RESOURCES, ResourceState, Shared},
@@ -12,14 +12,14 @@ use crate::{
 impl Limiter {
     pub(super) fn create_resource(&mut self, resource: &Resource, token: Option<TokenId>) -> CommandResult {
         if self.resources.find(&resource.name).is_some() {
-            return Err(Rejection::ResourceExists);
+            return Err(CommandError::ResourceExists);
         }
         if self.resources.len() >= MAX_RESOURCES {
-            return Err(Rejection::TooManyResources { max: MAX_RESOURCES as u64 });
+            return Err(CommandError::TooManyResources { max: MAX_RESOURCES as u64 });
         }
         let share = self.share(token, MAX_RESOURCES as u64);
         if token.is_some_and(|token| self.created.weight(token) >= share) {
-            return Err(Rejection::TokenQuotaExceeded { of: TokenQuota::Resources, max: share });
+            return Err(CommandError::TokenQuotaExceeded { of: TokenQuota::Resources, max: share });
         }
         check(resource.validate())?;
         let mut state = ResourceState::new(resource.clone(), self.definitions_stored + 1, self.now);
@@ -37,9 +37,9 @@ impl Limiter {
     }
 
     pub(super) fn update_resource(&mut self, update: &UpdateResource) -> CommandResult {
-        let state = self.resources.get_mut(&update.resource.name).ok_or(Rejection::ResourceNotFound)?;
+        let state = self.resources.get_mut(&update.resource.name).ok_or(CommandError::ResourceNotFound)?;
         if update.generation != state.generation {
-            return Err(Rejection::StaleGeneration { current: state.generation });
+            return Err(CommandError::StaleGeneration { current: state.generation });
         }
         if *state.defined() == update.resource {
             return Ok(CommandOutcome::Stored(state.stored(self.now.cluster)));
@@ -63,12 +63,12 @@ impl Limiter {
 
     /// Takes time in proportion to the permits of the resource.
     pub(super) fn delete_resource(&mut self, delete: &DeleteResource) -> CommandResult {
-        let state = self.resources.get(&delete.name).ok_or(Rejection::ResourceNotFound)?;
+        let state = self.resources.get(&delete.name).ok_or(CommandError::ResourceNotFound)?;
         if delete.generation != 0 && delete.generation != state.generation {
-            return Err(Rejection::StaleGeneration { current: state.generation });
+            return Err(CommandError::StaleGeneration { current: state.generation });
         }
         let Some(state) = self.resources.remove(&delete.name) else {
-            return Err(Rejection::ResourceNotFound);
+            return Err(CommandError::ResourceNotFound);
         };
         self.counter_bytes.change(state.counted(), Counted::default());
         self.created.remove(state.created_by, &delete.name);
@@ -85,7 +85,7 @@ impl Limiter {
 }
 
 /// The wire reports all violations by itself; commands in the log are checked all the same.
-fn check(checked: Result<(), Vec<Violation>>) -> Result<(), Rejection> {
+fn check(checked: Result<(), Vec<Violation>>) -> Result<(), CommandError> {
     let violations = checked.err().unwrap_or_default();
-    violations.into_iter().next().map_or(Ok(()), |first| Err(Rejection::Invalid(first)))
+    violations.into_iter().next().map_or(Ok(()), |first| Err(CommandError::Invalid(first)))
 }

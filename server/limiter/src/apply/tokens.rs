@@ -1,7 +1,7 @@
 //! Creates and revokes tokens. What a token allows is checked before a command enters the log: what is in it was allowed.
 
 use super::Limiter;
-use crate::model::{CommandOutcome, CommandResult, Rejection, Token, TokenId, TokenName, Tokens};
+use crate::model::{CommandError, CommandOutcome, CommandResult, Token, TokenId, TokenName, Tokens};
 
 impl Limiter {
     /// The tokens of the cluster.
@@ -20,17 +20,17 @@ impl Limiter {
         let ended: Vec<_> = ended.map(|(id, _)| id).collect();
         let is_taken = |other: &Token| other.name == token.name || other.proof == token.proof;
         if self.tokens.iter().any(|(id, other)| !ended.contains(&id) && is_taken(other)) {
-            return Err(Rejection::TokenExists);
+            return Err(CommandError::TokenExists);
         }
         if self.tokens.len() - ended.len() >= Token::MAX {
-            return Err(Rejection::TooManyTokens { max: Token::MAX as u64 });
+            return Err(CommandError::TooManyTokens { max: Token::MAX as u64 });
         }
         ended.into_iter().for_each(|id| self.tokens.remove(id));
         Ok(CommandOutcome::TokenCreated(self.tokens.insert(token.clone())))
     }
 
     pub(super) fn revoke_token(&mut self, name: &TokenName) -> CommandResult {
-        let id = self.tokens.named(name).ok_or(Rejection::TokenNotFound)?;
+        let id = self.tokens.named(name).ok_or(CommandError::TokenNotFound)?;
         self.tokens.remove(id);
         Ok(CommandOutcome::TokenRevoked)
     }
@@ -39,17 +39,17 @@ impl Limiter {
 #[cfg(test)]
 mod tests {
     use crate::{
-        Command, Limiter, Rules,
+        Command, Limiter, LogVersion,
         model::{
-            ClusterTime, CommandOutcome, Permissions, Proof, Rejection, ResourceName, ResourcePattern,
-            SecretHash, Stamp, Token, TokenId, TokenName, WallTime,
+            ClusterTime, CommandError, CommandOutcome, Credential, Permissions, ResourceName,
+            ResourcePattern, SecretHash, Stamp, Token, TokenId, TokenName, WallTime,
         },
     };
 
     fn token(name: &str, ends_at: Option<i64>) -> Token {
         Token {
             name: TokenName::new(name).unwrap(),
-            proof: Proof::Secret(SecretHash([name.len() as u8; 32])),
+            proof: Credential::Secret(SecretHash([name.len() as u8; 32])),
             permissions: Permissions { permits: true, ..Permissions::default() },
             resources: vec![ResourcePattern::new("acme/**").unwrap()],
             consumers: vec![],
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_name_is_free_again_once_its_token_is_revoked_or_has_ended() {
-        let mut limiter = Limiter::new(Rules::LATEST);
+        let mut limiter = Limiter::new(LogVersion::LATEST);
         let mut apply = |wall: i64, command: Command| {
             let mut answers = vec![];
             limiter.apply(Stamp { cluster: ClusterTime(0), wall: WallTime(wall) }, &[command], &mut answers);
@@ -69,11 +69,11 @@ mod tests {
         let create = |token| Command::CreateToken(Box::new(token));
         let revoke = |name| Command::RevokeToken(TokenName::new(name).unwrap());
         assert_eq!(apply(1, create(token("sync", Some(9)))).0, Ok(CommandOutcome::TokenCreated(TokenId(1))));
-        assert_eq!(apply(8, create(token("sync", None))).0, Err(Rejection::TokenExists));
+        assert_eq!(apply(8, create(token("sync", None))).0, Err(CommandError::TokenExists));
         assert_eq!(apply(9, create(token("sync", None))).0, Ok(CommandOutcome::TokenCreated(TokenId(2))));
         let (answer, tokens) = apply(9, revoke("sync"));
         assert_eq!((answer, tokens.iter().count()), (Ok(CommandOutcome::TokenRevoked), 0));
-        assert_eq!(apply(9, revoke("sync")).0, Err(Rejection::TokenNotFound));
+        assert_eq!(apply(9, revoke("sync")).0, Err(CommandError::TokenNotFound));
         // An id is never given twice: what a revoked token had is not the next one's.
         assert_eq!(apply(9, create(token("sync", None))).0, Ok(CommandOutcome::TokenCreated(TokenId(3))));
         assert_eq!(Limiter::decode(&limiter.encode()).unwrap(), limiter);

@@ -2,9 +2,9 @@
 
 use super::{Limiter, budget_usage};
 use crate::{
-    counter::{RateCounter, Slots, Terms},
+    counter::{CounterParams, RateCounter, Slots},
     model::{
-        ClusterTime, CounterFigures, HeldSlot, Label, LimitFigures, ResourceName, ResourceUsage, Span, Stamp,
+        ClusterTime, CounterFigures, HeldSlot, Label, LimitFigures, Nanos, ResourceName, ResourceUsage, Stamp,
     },
     state::{Counters, ResourceState, Scoped},
 };
@@ -120,7 +120,12 @@ pub(super) fn figures(
     LimitFigures { limit: limit.name.clone(), counters, scope_values: scope_values as u64 }
 }
 
-fn slot_figures(terms: Terms, value: &Label, slots: &Slots, now: ClusterTime) -> Option<CounterFigures> {
+fn slot_figures(
+    terms: CounterParams,
+    value: &Label,
+    slots: &Slots,
+    now: ClusterTime,
+) -> Option<CounterFigures> {
     let concurrency = terms.kind.concurrency()?;
     Some(CounterFigures {
         scope_value: value.clone(),
@@ -129,7 +134,7 @@ fn slot_figures(terms: Terms, value: &Label, slots: &Slots, now: ClusterTime) ->
         available: slots.available(concurrency, now),
         full_in: slots.fresh_in(now),
         used_by_others: 0,
-        held_for: Span::ZERO,
+        held_for: Nanos::ZERO,
         pace: None,
     })
 }

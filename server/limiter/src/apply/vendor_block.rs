@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     model::{
-        CallOutcome, ClusterTime, Label, LimitName, PaceCause, PermitId, Scope, Span, Stamp, VendorAnswer,
+        CallOutcome, ClusterTime, Label, LimitName, Nanos, PaceCause, PermitId, Scope, Stamp, VendorAnswer,
     },
     state::{Counters, Permit, ResourceState, ramp_of},
 };
@@ -51,7 +51,7 @@ pub(super) fn block_exhausted(
     state: &mut ResourceState,
     call: &Call,
     answer: &VendorAnswer,
-    wait: Span,
+    wait: Nanos,
     now: Stamp,
 ) -> BlockResult {
     // A vendor may name all limits of a kind, such as those of reads and those of writes; a call is of one.
@@ -149,7 +149,7 @@ fn room_in(
     (id, permit): (PermitId, &Permit),
     limit: &NamedLimit,
     now: Stamp,
-) -> Option<Span> {
+) -> Option<Nanos> {
     let Counters::Rate(counters) = &state.limits[limit.at].counters else { return None };
     let (counter, terms) = (counters.get(&limit.value)?, state.terms(limit.at));
     let granted = stamp_before(now, now.cluster.since(permit.granted_at));

@@ -22,8 +22,8 @@
 
 use super::request::CallLabels;
 use crate::{
-    model::{LimitKind, LimitName, PermitId, ReportedLimit, Span, Stamp, WallTime, percent_of},
-    rules::Rules,
+    log_version::LogVersion,
+    model::{LimitKind, LimitName, Nanos, PermitId, ReportedLimit, Stamp, WallTime, percent_of},
     state::{Counters, Debited, Permit, ResourceState, terms_of},
 };
 
@@ -66,7 +66,7 @@ pub(super) fn debit_others(
     state: &mut ResourceState,
     (id, permit): (PermitId, &Permit),
     reported: &ReportedLimit,
-    (rules, now): (Rules, Stamp),
+    (rules, now): (LogVersion, Stamp),
 ) {
     let Some((at, remaining)) = position(state, &reported.limit).zip(reported.remaining) else { return };
     let ResourceState { definition, limits, .. } = state;
@@ -87,7 +87,7 @@ pub(super) fn debit_others(
     if !counter.is_of_this_window(terms, then, now) {
         return;
     }
-    let is_of_the_call = rules >= Rules::REMAINING_IS_OF_THE_CALL;
+    let is_of_the_call = rules >= LogVersion::REMAINING_IS_OF_THE_CALL;
     let available = match is_of_the_call && !crate::seeded_bug!("remaining-is-of-now") {
         true => counter.available_to(terms, then, now),
         false => Some(counter.available(terms, now)),
@@ -124,7 +124,7 @@ pub(super) fn charged(
 }
 
 /// The stamp of the moment `age` before `now`, on both scales.
-pub(super) fn stamp_before(now: Stamp, age: Span) -> Stamp {
+pub(super) fn stamp_before(now: Stamp, age: Nanos) -> Stamp {
     let wall = WallTime(now.wall.0.saturating_sub_unsigned(age.0));
     Stamp { cluster: now.cluster - age, wall }
 }

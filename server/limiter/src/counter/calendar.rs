@@ -16,7 +16,7 @@ use jiff::{
     tz::{AmbiguousOffset, TimeZone},
 };
 
-use crate::model::{Anchor, FixedWindow, Span, TimeZoneName};
+use crate::model::{Anchor, FixedWindow, Nanos, TimeZoneName};
 
 /// The window that holds the instant `at` (nanoseconds of wall time): its first instant, and that of the next window.
 pub(super) fn window_at(window: &FixedWindow, at: i64) -> (i64, i64) {
@@ -34,7 +34,7 @@ pub(super) fn window_at(window: &FixedWindow, at: i64) -> (i64, i64) {
     }
 }
 
-fn multiple_at(period: Span, at: i64) -> (i64, i64) {
+fn multiple_at(period: Nanos, at: i64) -> (i64, i64) {
     // A period is at most 400 days, far below 2^63 ns.
     let period = period.as_nanos().cast_signed();
     let start = at - at.rem_euclid(period);

@@ -19,7 +19,7 @@ use super::{
     debit::Place,
     kind::{Counter, Tolerant},
 };
-use crate::model::{Anchor, FixedWindow, Span, Stamp, WallTime};
+use crate::model::{Anchor, FixedWindow, Nanos, Stamp, WallTime};
 
 /// The state of a calendar window: the current window and the one after it. Times are nanoseconds of wall time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -42,9 +42,9 @@ pub struct CalendarWindowCounter {
 /// The use of a window that had passed and is open again. Nobody knows it, so it is taken to be more than any amount.
 const UNKNOWN: u128 = u64::MAX as u128;
 
-type Rules<'a> = Tolerant<'a, FixedWindow>;
+type Params<'a> = Tolerant<'a, FixedWindow>;
 
-impl Rules<'_> {
+impl Params<'_> {
     /// The earliest that the vendor's clock may show.
     fn vendor_earliest(&self, wall: WallTime) -> i64 {
         wall.0.saturating_sub_unsigned(self.window.max_clock_skew.as_nanos())
@@ -66,53 +66,53 @@ impl Rules<'_> {
     }
 
     /// Whether windows begin and end at the same moments.
-    fn has_boundaries_of(&self, other: &Rules<'_>) -> bool {
+    fn has_boundaries_of(&self, other: &Params<'_>) -> bool {
         (self.window.period, &self.window.anchor) == (other.window.period, &other.window.anchor)
     }
 
     /// How long until the vendor's clock is certainly at `boundary`.
-    fn certainly_past(&self, boundary: i64, now: WallTime) -> Span {
+    fn certainly_past(&self, boundary: i64, now: WallTime) -> Nanos {
         let opens = boundary.saturating_add_unsigned(self.window.max_clock_skew.as_nanos());
-        Span(u64::try_from(opens.saturating_sub(now.0)).unwrap_or(0))
+        Nanos(u64::try_from(opens.saturating_sub(now.0)).unwrap_or(0))
     }
 }
 
 impl CalendarWindowCounter {
     /// The windows of this moment, with `used` in the current one, and all of it in the next as well if any of it may
     /// still arrive there.
-    pub(super) fn with_use(used: u128, rules: Rules<'_>, now: Stamp) -> Self {
-        let (start, end) = window_at(rules.window, rules.vendor_earliest(now.wall));
-        let next_used = if rules.vendor_latest(now.wall) >= end { used } else { 0 };
-        CalendarWindowCounter { start, end, next_end: window_at(rules.window, end).1, used, next_used }
+    pub(super) fn with_use(used: u128, params: Params<'_>, now: Stamp) -> Self {
+        let (start, end) = window_at(params.window, params.vendor_earliest(now.wall));
+        let next_used = if params.vendor_latest(now.wall) >= end { used } else { 0 };
+        CalendarWindowCounter { start, end, next_end: window_at(params.window, end).1, used, next_used }
     }
 
     /// The end of the last window that a grant would touch now.
-    pub(super) fn counts_until(&self, window: &FixedWindow, tolerance: Span, now: WallTime) -> WallTime {
-        let rules = Tolerant { window, tolerance };
-        let this = self.at(rules, now);
-        WallTime(if this.touches_next(rules, now) { this.next_end } else { this.end })
+    pub(super) fn counts_until(&self, window: &FixedWindow, tolerance: Nanos, now: WallTime) -> WallTime {
+        let params = Tolerant { window, tolerance };
+        let this = self.at(params, now);
+        WallTime(if this.touches_next(params, now) { this.next_end } else { this.end })
     }
 
     /// Whether the vendor's current window had begun at that moment, whatever its clock shows.
-    pub(super) fn began_before(&self, rules: Rules<'_>, then: WallTime, now: WallTime) -> bool {
-        rules.vendor_earliest(then) >= self.at(rules, now).start
+    pub(super) fn began_before(&self, params: Params<'_>, then: WallTime, now: WallTime) -> bool {
+        params.vendor_earliest(then) >= self.at(params, now).start
     }
 
     /// How long until the vendor's current window is certainly over.
-    pub(super) fn ends_in(&self, rules: Rules<'_>, now: WallTime) -> Span {
-        rules.certainly_past(self.at(rules, now).end, now)
+    pub(super) fn ends_in(&self, params: Params<'_>, now: WallTime) -> Nanos {
+        params.certainly_past(self.at(params, now).end, now)
     }
 
     /// The state at this moment: windows that passed are left behind.
-    fn at(self, rules: Rules<'_>, now: WallTime) -> Self {
-        let vendor_earliest = rules.vendor_earliest(now);
+    fn at(self, params: Params<'_>, now: WallTime) -> Self {
+        let vendor_earliest = params.vendor_earliest(now);
         if vendor_earliest < self.end {
             self
         } else if vendor_earliest < self.next_end {
-            self.advanced(rules)
+            self.advanced(params)
         } else {
-            let (start, end) = window_at(rules.window, vendor_earliest);
-            let next_end = window_at(rules.window, end).1;
+            let (start, end) = window_at(params.window, vendor_earliest);
+            let next_end = window_at(params.window, end).1;
             CalendarWindowCounter { start, end, next_end, used: 0, next_used: 0 }
         }
     }
@@ -120,7 +120,7 @@ impl CalendarWindowCounter {
     /// The same windows under new rules: `counted` is this state by now, by the old ones. Where the vendor's clock may be further
     /// behind than was believed, the window before may not be over yet, and counts again. Nothing is counted in a third window
     /// then: validation keeps skews below a quarter of a window, and the tolerance below half of one.
-    fn reopened(self, counted: Self, new: Rules<'_>, now: WallTime) -> Self {
+    fn reopened(self, counted: Self, new: Params<'_>, now: WallTime) -> Self {
         let earliest = new.vendor_earliest(now);
         if earliest >= counted.start {
             return counted;
@@ -144,19 +144,19 @@ impl CalendarWindowCounter {
         if self.used < UNKNOWN { self.used.max(self.next_used) } else { self.next_used }
     }
 
-    fn advanced(self, rules: Rules<'_>) -> Self {
+    fn advanced(self, params: Params<'_>) -> Self {
         CalendarWindowCounter {
             start: self.end,
             end: self.next_end,
-            next_end: window_at(rules.window, self.next_end).1,
+            next_end: window_at(params.window, self.next_end).1,
             used: self.next_used,
             next_used: 0,
         }
     }
 
     /// Whether what is granted now may arrive in the next window.
-    fn touches_next(&self, rules: Rules<'_>, now: WallTime) -> bool {
-        rules.vendor_latest(now) >= self.end
+    fn touches_next(&self, params: Params<'_>, now: WallTime) -> bool {
+        params.vendor_latest(now) >= self.end
     }
 
     /// Whether a debit is counted in the next window: as the second of two, or, when the one before was reopened, as the only
@@ -166,46 +166,46 @@ impl CalendarWindowCounter {
     }
 
     /// What is counted in the fuller of the windows that a grant would touch now.
-    fn binding(&self, rules: Rules<'_>, now: WallTime) -> u128 {
-        if self.touches_next(rules, now) { self.used.max(self.next_used) } else { self.used }
+    fn binding(&self, params: Params<'_>, now: WallTime) -> u128 {
+        if self.touches_next(params, now) { self.used.max(self.next_used) } else { self.used }
     }
 }
 
 impl Counter for CalendarWindowCounter {
-    type Rules<'a> = Rules<'a>;
+    type Params<'a> = Params<'a>;
 
-    fn fresh(rules: Rules<'_>, now: Stamp) -> Self {
-        Self::with_use(0, rules, now)
+    fn fresh(params: Params<'_>, now: Stamp) -> Self {
+        Self::with_use(0, params, now)
     }
 
-    fn earliest(&self, rules: Rules<'_>, amount: u64, from: Stamp) -> Stamp {
-        let this = self.at(rules, from.wall);
-        let fits = |used: u128| used + u128::from(amount) <= u128::from(rules.window.amount);
-        if fits(this.binding(rules, from.wall)) {
+    fn earliest(&self, params: Params<'_>, amount: u64, from: Stamp) -> Stamp {
+        let this = self.at(params, from.wall);
+        let fits = |used: u128| used + u128::from(amount) <= u128::from(params.window.amount);
+        if fits(this.binding(params, from.wall)) {
             return from;
         }
         // Later in the current window nothing is gained. Once the next is the current one, the one after that is out
         // of reach for a while; and two windows on nothing is counted at all.
         let boundary = if fits(this.next_used) { this.end } else { this.next_end };
-        from.after(rules.certainly_past(boundary, from.wall))
+        from.after(params.certainly_past(boundary, from.wall))
     }
 
-    fn debit(&mut self, rules: Rules<'_>, amount: u64, now: Stamp) -> Place {
-        *self = self.at(rules, now.wall);
+    fn debit(&mut self, params: Params<'_>, amount: u64, now: Stamp) -> Place {
+        *self = self.at(params, now.wall);
         self.used += u128::from(amount);
-        let second = self.touches_next(rules, now.wall).then_some(self.end);
+        let second = self.touches_next(params, now.wall).then_some(self.end);
         if second.is_some() {
             self.next_used += u128::from(amount);
         }
-        Place::Calendar { first: self.start, second, period: Some(rules.period()) }
+        Place::Calendar { first: self.start, second, period: Some(params.period()) }
     }
 
-    fn refund(&mut self, rules: Rules<'_>, place: Place, surplus: u64, now: Stamp) {
+    fn refund(&mut self, params: Params<'_>, place: Place, surplus: u64, now: Stamp) {
         let Place::Calendar { first, second, period } = place else { return };
-        *self = self.at(rules, now.wall);
+        *self = self.at(params, now.wall);
         // After a change of the window boundaries, a window may begin together with an old one that had passed. What was
         // counted in the old one is not counted in the new one, and refunding it would be a refill.
-        if period.is_some_and(|period| period != rules.period()) {
+        if period.is_some_and(|period| period != params.period()) {
             return;
         }
         if (first == self.start || second == Some(self.start)) && self.used < UNKNOWN {
@@ -216,9 +216,9 @@ impl Counter for CalendarWindowCounter {
         }
     }
 
-    fn debit_extra(&mut self, rules: Rules<'_>, place: Place, extra: u64, now: Stamp) -> Place {
-        *self = self.at(rules, now.wall);
-        let Place::Calendar { first, second, .. } = place else { return self.debit(rules, extra, now) };
+    fn debit_extra(&mut self, params: Params<'_>, place: Place, extra: u64, now: Stamp) -> Place {
+        *self = self.at(params, now.wall);
+        let Place::Calendar { first, second, .. } = place else { return self.debit(params, extra, now) };
         // After a change of the window boundaries, a debit may begin inside the current window.
         if first.max(second.unwrap_or(first)) >= self.start {
             self.used += u128::from(extra);
@@ -229,27 +229,27 @@ impl Counter for CalendarWindowCounter {
         place
     }
 
-    fn available(&self, rules: Rules<'_>, now: Stamp) -> i128 {
-        i128::from(rules.window.amount) - self.used(rules, now).cast_signed()
+    fn available(&self, params: Params<'_>, now: Stamp) -> i128 {
+        i128::from(params.window.amount) - self.used(params, now).cast_signed()
     }
 
-    fn used(&self, rules: Rules<'_>, now: Stamp) -> u128 {
-        let used = self.at(rules, now.wall).binding(rules, now.wall);
-        if used < UNKNOWN { used } else { u128::from(rules.window.amount) }
+    fn used(&self, params: Params<'_>, now: Stamp) -> u128 {
+        let used = self.at(params, now.wall).binding(params, now.wall);
+        if used < UNKNOWN { used } else { u128::from(params.window.amount) }
     }
 
-    fn fresh_in(&self, rules: Rules<'_>, now: Stamp) -> Span {
-        let this = self.at(rules, now.wall);
+    fn fresh_in(&self, params: Params<'_>, now: Stamp) -> Nanos {
+        let this = self.at(params, now.wall);
         match (this.used, this.next_used) {
-            (0, 0) => Span::ZERO,
-            (_, 0) => rules.certainly_past(this.end, now.wall),
-            _ => rules.certainly_past(this.next_end, now.wall),
+            (0, 0) => Nanos::ZERO,
+            (_, 0) => params.certainly_past(this.end, now.wall),
+            _ => params.certainly_past(this.next_end, now.wall),
         }
     }
 
     /// The same windows keep what is counted in them. If the window boundaries change, all that is counted moves to the
     /// window of this moment.
-    fn carry(&self, old: Rules<'_>, new: Rules<'_>, now: Stamp) -> Self {
+    fn carry(&self, old: Params<'_>, new: Params<'_>, now: Stamp) -> Self {
         let counted = self.at(old, now.wall);
         if old.has_boundaries_of(&new) {
             return self.reopened(counted, new, now.wall);

@@ -24,7 +24,7 @@ use super::{
     debit::Place,
     kind::{Counter, Tolerant},
 };
-use crate::model::{ClusterTime, FixedWindow, Span, Stamp};
+use crate::model::{ClusterTime, FixedWindow, Nanos, Stamp};
 
 /// The state of a window that opens with the first request. Without calls in it no window is open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -56,7 +56,7 @@ pub struct FirstRequestWindowCounter {
 /// Whether a call of the window has arrived at the vendor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 enum Arrival {
-    /// The first one is taken to have arrived: [`Rules::CALLS_MAY_NOT_ARRIVE`](crate::Rules::CALLS_MAY_NOT_ARRIVE).
+    /// The first one is taken to have arrived: [`LogVersion::CALLS_MAY_NOT_ARRIVE`](crate::LogVersion::CALLS_MAY_NOT_ARRIVE).
     #[default]
     #[n(0)]
     Assumed,
@@ -74,7 +74,7 @@ impl Arrival {
     }
 }
 
-type Rules<'a> = Tolerant<'a, FixedWindow>;
+type Params<'a> = Tolerant<'a, FixedWindow>;
 
 impl FirstRequestWindowCounter {
     /// A window that opens now with `used` in it; none if that is nothing.
@@ -104,13 +104,13 @@ impl FirstRequestWindowCounter {
     }
 
     /// The vendor has served the call that was counted at `place`, `by` a moment that is known or by the end of the tolerance.
-    pub(super) fn note_arrival(&mut self, rules: Rules<'_>, place: Place, by: Option<ClusterTime>) {
+    pub(super) fn note_arrival(&mut self, params: Params<'_>, place: Place, by: Option<ClusterTime>) {
         let Place::FirstRequest { window, at } = place else { return };
         if window != self.opened_at || self.floats {
             return;
         }
         // As if it had been granted then. A window that has closed stays closed.
-        let at = by.filter(|by| self.is_open(rules, *by)).map_or(at, |by| by - rules.tolerance);
+        let at = by.filter(|by| self.is_open(params, *by)).map_or(at, |by| by - params.tolerance);
         match self.arrival {
             Arrival::Assumed if by.is_none() => {}
             Arrival::Awaited => (self.arrival, self.opens_by) = (Arrival::Known, at),
@@ -120,7 +120,7 @@ impl FirstRequestWindowCounter {
 
     /// The window that is open from now on if windows began otherwise until now, with what was used by then. Calls that were
     /// granted under the old tolerance may still arrive.
-    pub(super) fn floating(used: u128, old_tolerance: Span, new: Rules<'_>, now: Stamp) -> Self {
+    pub(super) fn floating(used: u128, old_tolerance: Nanos, new: Params<'_>, now: Stamp) -> Self {
         let opens_by = now.cluster + old_tolerance.saturating_sub(new.tolerance);
         FirstRequestWindowCounter { opens_by, floats: true, ..Self::opened(used, now) }
     }
@@ -143,46 +143,46 @@ impl FirstRequestWindowCounter {
     }
 
     /// Whether a call that was granted at that moment belongs to the window that is open now.
-    pub(super) fn holds(&self, rules: Rules<'_>, then: ClusterTime, now: ClusterTime) -> bool {
-        self.is_open(rules, now) && self.opens_from <= then
+    pub(super) fn holds(&self, params: Params<'_>, then: ClusterTime, now: ClusterTime) -> bool {
+        self.is_open(params, now) && self.opens_from <= then
     }
 
     /// When the vendor's window has certainly closed.
-    fn closed_at(&self, rules: Rules<'_>) -> ClusterTime {
-        self.opens_by + rules.window.period + rules.tolerance
+    fn closed_at(&self, params: Params<'_>) -> ClusterTime {
+        self.opens_by + params.window.period + params.tolerance
     }
 
-    fn is_open(&self, rules: Rules<'_>, now: ClusterTime) -> bool {
-        self.calls > 0 && now < self.closed_at(rules)
+    fn is_open(&self, params: Params<'_>, now: ClusterTime) -> bool {
+        self.calls > 0 && now < self.closed_at(params)
     }
 
     /// Whether what is granted now arrives before the vendor's window closes.
-    fn takes_calls(&self, rules: Rules<'_>, now: ClusterTime) -> bool {
-        now + rules.tolerance < self.opens_from + rules.window.period
+    fn takes_calls(&self, params: Params<'_>, now: ClusterTime) -> bool {
+        now + params.tolerance < self.opens_from + params.window.period
     }
 }
 
 impl Counter for FirstRequestWindowCounter {
-    type Rules<'a> = Rules<'a>;
+    type Params<'a> = Params<'a>;
 
-    fn fresh(_: Rules<'_>, _: Stamp) -> Self {
+    fn fresh(_: Params<'_>, _: Stamp) -> Self {
         FirstRequestWindowCounter::default()
     }
 
-    fn earliest(&self, rules: Rules<'_>, amount: u64, from: Stamp) -> Stamp {
-        if !self.is_open(rules, from.cluster) {
+    fn earliest(&self, params: Params<'_>, amount: u64, from: Stamp) -> Stamp {
+        if !self.is_open(params, from.cluster) {
             return from;
         }
-        let fits = self.used + u128::from(amount) <= u128::from(rules.window.amount);
-        if fits && self.takes_calls(rules, from.cluster) {
+        let fits = self.used + u128::from(amount) <= u128::from(params.window.amount);
+        if fits && self.takes_calls(params, from.cluster) {
             return from;
         }
-        from.after(self.closed_at(rules).since(from.cluster))
+        from.after(self.closed_at(params).since(from.cluster))
     }
 
-    fn debit(&mut self, rules: Rules<'_>, amount: u64, now: Stamp) -> Place {
+    fn debit(&mut self, params: Params<'_>, amount: u64, now: Stamp) -> Place {
         let at = now.cluster;
-        if self.is_open(rules, at) {
+        if self.is_open(params, at) {
             self.used += u128::from(amount);
             self.calls += 1;
             self.youngest = at;
@@ -195,36 +195,36 @@ impl Counter for FirstRequestWindowCounter {
         Place::FirstRequest { window: self.opened_at, at }
     }
 
-    fn refund(&mut self, _: Rules<'_>, place: Place, surplus: u64, _: Stamp) {
+    fn refund(&mut self, _: Params<'_>, place: Place, surplus: u64, _: Stamp) {
         if matches!(place, Place::FirstRequest { window, .. } if window == self.opened_at) {
             self.used = self.used.saturating_sub(u128::from(surplus));
         }
     }
 
-    fn debit_extra(&mut self, rules: Rules<'_>, place: Place, extra: u64, now: Stamp) -> Place {
-        let Place::FirstRequest { window, .. } = place else { return self.debit(rules, extra, now) };
+    fn debit_extra(&mut self, params: Params<'_>, place: Place, extra: u64, now: Stamp) -> Place {
+        let Place::FirstRequest { window, .. } = place else { return self.debit(params, extra, now) };
         if window == self.opened_at {
             self.used += u128::from(extra);
         }
         place
     }
 
-    fn available(&self, rules: Rules<'_>, now: Stamp) -> i128 {
-        let left = i128::from(rules.window.amount) - self.used(rules, now).cast_signed();
-        let waiting = self.is_open(rules, now.cluster) && !self.takes_calls(rules, now.cluster);
+    fn available(&self, params: Params<'_>, now: Stamp) -> i128 {
+        let left = i128::from(params.window.amount) - self.used(params, now).cast_signed();
+        let waiting = self.is_open(params, now.cluster) && !self.takes_calls(params, now.cluster);
         if waiting { left.min(0) } else { left }
     }
 
-    fn used(&self, rules: Rules<'_>, now: Stamp) -> u128 {
-        if self.is_open(rules, now.cluster) { self.used } else { 0 }
+    fn used(&self, params: Params<'_>, now: Stamp) -> u128 {
+        if self.is_open(params, now.cluster) { self.used } else { 0 }
     }
 
-    fn fresh_in(&self, rules: Rules<'_>, now: Stamp) -> Span {
-        if self.calls == 0 { Span::ZERO } else { self.closed_at(rules).since(now.cluster) }
+    fn fresh_in(&self, params: Params<'_>, now: Stamp) -> Nanos {
+        if self.calls == 0 { Nanos::ZERO } else { self.closed_at(params).since(now.cluster) }
     }
 
     /// The open window stays open, and floats if another period may have begun for the vendor than for this counter.
-    fn carry(&self, old: Rules<'_>, new: Rules<'_>, now: Stamp) -> Self {
+    fn carry(&self, old: Params<'_>, new: Params<'_>, now: Stamp) -> Self {
         if !self.is_open(old, now.cluster) {
             return FirstRequestWindowCounter::default();
         }

@@ -17,7 +17,7 @@ use super::{
     kind::Counter,
     scale::{rescale_up, saturating_u64, scaled},
 };
-use crate::model::{ClusterTime, LeakyBucket, Span, Stamp};
+use crate::model::{ClusterTime, LeakyBucket, Nanos, Stamp};
 
 /// The state of a leaky bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -35,62 +35,62 @@ pub struct LeakyBucketCounter {
 
 impl LeakyBucketCounter {
     /// What is still to be paid for, in amounts times the period.
-    fn owed(&self, rules: &LeakyBucket, now: ClusterTime) -> u128 {
-        self.next.saturating_sub(paid_by(rules, now))
+    fn owed(&self, params: &LeakyBucket, now: ClusterTime) -> u128 {
+        self.next.saturating_sub(paid_by(params, now))
     }
 
-    fn spend(&mut self, rules: &LeakyBucket, amount: u64, now: ClusterTime) -> u64 {
+    fn spend(&mut self, params: &LeakyBucket, amount: u64, now: ClusterTime) -> u64 {
         let number = self.debits;
-        self.next = self.next.max(paid_by(rules, now)).saturating_add(scaled(amount, rules.period));
+        self.next = self.next.max(paid_by(params, now)).saturating_add(scaled(amount, params.period));
         self.debits += 1;
         number
     }
 }
 
 impl Counter for LeakyBucketCounter {
-    type Rules<'a> = &'a LeakyBucket;
+    type Params<'a> = &'a LeakyBucket;
 
     fn fresh(_: &LeakyBucket, now: Stamp) -> Self {
         LeakyBucketCounter { next: 0, born: now.cluster, debits: 0 }
     }
 
-    fn earliest(&self, rules: &LeakyBucket, _: u64, from: Stamp) -> Stamp {
-        from.after(self.fresh_in(rules, from))
+    fn earliest(&self, params: &LeakyBucket, _: u64, from: Stamp) -> Stamp {
+        from.after(self.fresh_in(params, from))
     }
 
-    fn debit(&mut self, rules: &LeakyBucket, amount: u64, now: Stamp) -> Place {
-        let number = self.spend(rules, amount, now.cluster);
+    fn debit(&mut self, params: &LeakyBucket, amount: u64, now: Stamp) -> Place {
+        let number = self.spend(params, amount, now.cluster);
         Place::Numbered { at: now.cluster, number }
     }
 
-    fn refund(&mut self, rules: &LeakyBucket, place: Place, surplus: u64, _: Stamp) {
+    fn refund(&mut self, params: &LeakyBucket, place: Place, surplus: u64, _: Stamp) {
         let Place::Numbered { at, number } = place else { return };
         if at >= self.born && number + 1 == self.debits {
-            self.next = self.next.saturating_sub(scaled(surplus, rules.period));
+            self.next = self.next.saturating_sub(scaled(surplus, params.period));
         }
     }
 
-    fn debit_extra(&mut self, rules: &LeakyBucket, _: Place, extra: u64, now: Stamp) -> Place {
-        self.spend(rules, extra, now.cluster);
+    fn debit_extra(&mut self, params: &LeakyBucket, _: Place, extra: u64, now: Stamp) -> Place {
+        self.spend(params, extra, now.cluster);
         Place::Settled
     }
 
     /// All or nothing: while a grant is being paid for, nothing is available, and a debt of more than the amount shows below
     /// zero.
-    fn available(&self, rules: &LeakyBucket, now: Stamp) -> i128 {
-        let amount = i128::from(rules.amount);
-        match self.used(rules, now) {
+    fn available(&self, params: &LeakyBucket, now: Stamp) -> i128 {
+        let amount = i128::from(params.amount);
+        match self.used(params, now) {
             0 => amount,
             used => (amount - i128::try_from(used).unwrap_or(i128::MAX)).min(0),
         }
     }
 
-    fn used(&self, rules: &LeakyBucket, now: Stamp) -> u128 {
-        self.owed(rules, now.cluster).div_ceil(u128::from(rules.period.as_nanos()))
+    fn used(&self, params: &LeakyBucket, now: Stamp) -> u128 {
+        self.owed(params, now.cluster).div_ceil(u128::from(params.period.as_nanos()))
     }
 
-    fn fresh_in(&self, rules: &LeakyBucket, now: Stamp) -> Span {
-        Span(saturating_u64(self.owed(rules, now.cluster).div_ceil(u128::from(rules.amount))))
+    fn fresh_in(&self, params: &LeakyBucket, now: Stamp) -> Nanos {
+        Nanos(saturating_u64(self.owed(params, now.cluster).div_ceil(u128::from(params.amount))))
     }
 
     /// Keeps the amount that is still to be paid for; from now on it is paid at the new pace.
@@ -101,6 +101,6 @@ impl Counter for LeakyBucketCounter {
 }
 
 /// What the pace has paid for since the beginning of cluster time. Below 2^104.
-fn paid_by(rules: &LeakyBucket, now: ClusterTime) -> u128 {
-    u128::from(now.0) * u128::from(rules.amount)
+fn paid_by(params: &LeakyBucket, now: ClusterTime) -> u128 {
+    u128::from(now.0) * u128::from(params.amount)
 }

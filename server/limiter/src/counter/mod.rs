@@ -15,7 +15,7 @@
 //!   millions of them. Debts alone have no bound of their own: they stop at 2^128, which the fastest refill repays
 //!   in ten thousand million years.
 
-use crate::model::{LimitKind, Span};
+use crate::model::{LimitKind, Nanos};
 
 mod calendar;
 mod calendar_window;
@@ -40,11 +40,11 @@ pub use slots::{HeldBy, Slots};
 
 /// What a counter counts against: the limit's parameters and the resource's dispatch tolerance.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms<'a> {
+pub struct CounterParams<'a> {
     /// The parameters.
     pub kind: &'a LimitKind,
     /// How long after its grant a call may arrive; windows count it wherever it may arrive.
-    pub dispatch_tolerance: Span,
+    pub dispatch_tolerance: Nanos,
 }
 
 /// The most that a limit of this kind could ever grant at once. `None` for concurrency, where each permit takes one slot.

@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 
 use super::{
-    Terms,
+    CounterParams,
     calendar_window::CalendarWindowCounter,
     debit::{Debit, Place},
     first_request_window::FirstRequestWindowCounter,
@@ -14,7 +14,7 @@ use super::{
     sliding_window::SlidingWindowCounter,
     token_bucket::{self, TokenBucketCounter},
 };
-use crate::model::{Anchor, FixedWindow, LeakyBucket, LimitKind, SlidingWindow, Span, Stamp};
+use crate::model::{Anchor, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp};
 
 /// The state of one rate limit for one scope value. Stamps must not go backwards from call to call, and the terms must be
 /// those that the counter was made for or carried to.
@@ -39,13 +39,13 @@ pub enum RateCounter {
 
 /// Evaluates the body on whichever counter it is, together with the rules of its kind.
 macro_rules! with_rules {
-    ($self:expr, $terms:expr, |$counter:ident, $rules:ident| $body:expr) => {
-        match ($self, Rules::of($terms)) {
-            (RateCounter::TokenBucket($counter), Rules::TokenBucket($rules)) => $body,
-            (RateCounter::LeakyBucket($counter), Rules::LeakyBucket($rules)) => $body,
-            (RateCounter::CalendarWindow($counter), Rules::CalendarWindow($rules)) => $body,
-            (RateCounter::FirstRequestWindow($counter), Rules::FirstRequestWindow($rules)) => $body,
-            (RateCounter::SlidingWindow($counter), Rules::SlidingWindow($rules)) => $body,
+    ($self:expr, $terms:expr, |$counter:ident, $params:ident| $body:expr) => {
+        match ($self, KindParams::of($terms)) {
+            (RateCounter::TokenBucket($counter), KindParams::TokenBucket($params)) => $body,
+            (RateCounter::LeakyBucket($counter), KindParams::LeakyBucket($params)) => $body,
+            (RateCounter::CalendarWindow($counter), KindParams::CalendarWindow($params)) => $body,
+            (RateCounter::FirstRequestWindow($counter), KindParams::FirstRequestWindow($params)) => $body,
+            (RateCounter::SlidingWindow($counter), KindParams::SlidingWindow($params)) => $body,
             _ => unreachable!("a limit never changes its kind, and a changed anchor goes through `carry`"),
         }
     };
@@ -53,43 +53,45 @@ macro_rules! with_rules {
 
 impl RateCounter {
     /// A counter that has not been used. The kind must not be concurrency.
-    pub fn fresh(terms: Terms, now: Stamp) -> RateCounter {
-        match Rules::of(terms) {
-            Rules::TokenBucket(rules) => RateCounter::TokenBucket(Counter::fresh(rules, now)),
-            Rules::LeakyBucket(rules) => RateCounter::LeakyBucket(Counter::fresh(rules, now)),
-            Rules::CalendarWindow(rules) => RateCounter::CalendarWindow(Counter::fresh(rules, now)),
-            Rules::FirstRequestWindow(rules) => RateCounter::FirstRequestWindow(Counter::fresh(rules, now)),
-            Rules::SlidingWindow(rules) => RateCounter::SlidingWindow(Counter::fresh(rules, now)),
-            Rules::Slots => unreachable!("concurrency is counted by Slots"),
+    pub fn fresh(terms: CounterParams, now: Stamp) -> RateCounter {
+        match KindParams::of(terms) {
+            KindParams::TokenBucket(params) => RateCounter::TokenBucket(Counter::fresh(params, now)),
+            KindParams::LeakyBucket(params) => RateCounter::LeakyBucket(Counter::fresh(params, now)),
+            KindParams::CalendarWindow(params) => RateCounter::CalendarWindow(Counter::fresh(params, now)),
+            KindParams::FirstRequestWindow(params) => {
+                RateCounter::FirstRequestWindow(Counter::fresh(params, now))
+            }
+            KindParams::SlidingWindow(params) => RateCounter::SlidingWindow(Counter::fresh(params, now)),
+            KindParams::Slots => unreachable!("concurrency is counted by Slots"),
         }
     }
 
     /// The first moment from `from` on at which `amount` fits if nothing else changes: `from` itself when it fits now.
     /// `None` when it could never fit. A moment more than 584 years away counts as 584 years away.
-    pub fn earliest(&self, terms: Terms, amount: u64, from: Stamp) -> Option<Stamp> {
+    pub fn earliest(&self, terms: CounterParams, amount: u64, from: Stamp) -> Option<Stamp> {
         if most(terms.kind).is_some_and(|most| amount > most) {
             return None;
         }
-        Some(with_rules!(self, terms, |counter, rules| counter.earliest(rules, amount, from)))
+        Some(with_rules!(self, terms, |counter, params| counter.earliest(params, amount, from)))
     }
 
     /// Counts `amount`, whether or not it fits: ask [`earliest`](Self::earliest) first.
-    pub fn debit(&mut self, terms: Terms, amount: u64, now: Stamp) -> Debit {
-        let place = with_rules!(self, terms, |counter, rules| counter.debit(rules, amount, now));
+    pub fn debit(&mut self, terms: CounterParams, amount: u64, now: Stamp) -> Debit {
+        let place = with_rules!(self, terms, |counter, params| counter.debit(params, amount, now));
         Debit { amount, place }
     }
 
     /// Settles a call that was made and truly weighed `amount`. A surplus is refunded as far as it still counts; what was
     /// missing is debited now, even into debt.
-    pub fn correct(&mut self, terms: Terms, debit: &mut Debit, amount: u64, now: Stamp) {
+    pub fn correct(&mut self, terms: CounterParams, debit: &mut Debit, amount: u64, now: Stamp) {
         if amount < debit.amount {
             let times = if crate::seeded_bug!("double-credit") { 2 } else { 1 };
             let surplus = (debit.amount - amount) * times;
-            with_rules!(self, terms, |counter, rules| counter.refund(rules, debit.place, surplus, now));
+            with_rules!(self, terms, |counter, params| counter.refund(params, debit.place, surplus, now));
         } else if amount > debit.amount {
             let extra = amount - debit.amount;
-            debit.place = with_rules!(self, terms, |counter, rules| counter.debit_extra(
-                rules,
+            debit.place = with_rules!(self, terms, |counter, params| counter.debit_extra(
+                params,
                 debit.place,
                 extra,
                 now
@@ -100,7 +102,7 @@ impl RateCounter {
 
     /// Refunds a call that was never made, as far as its debit still counts. Unlike [`correct`](Self::correct) to nothing,
     /// this also records that the call has opened no window at the vendor. At most once a debit.
-    pub fn refund(&mut self, terms: Terms, debit: &mut Debit, now: Stamp) {
+    pub fn refund(&mut self, terms: CounterParams, debit: &mut Debit, now: Stamp) {
         self.correct(terms, debit, 0, now);
         if let RateCounter::FirstRequestWindow(counter) = self {
             counter.remove_unsent(debit.place);
@@ -126,41 +128,45 @@ impl RateCounter {
     }
 
     /// The vendor has served the call of this debit, `by` a moment that is known or by the end of the tolerance.
-    pub fn note_arrival(&mut self, terms: Terms, debit: &Debit, by: Option<Stamp>) {
-        if let (RateCounter::FirstRequestWindow(counter), Rules::FirstRequestWindow(rules)) =
-            (self, Rules::of(terms))
+    pub fn note_arrival(&mut self, terms: CounterParams, debit: &Debit, by: Option<Stamp>) {
+        if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(params)) =
+            (self, KindParams::of(terms))
         {
-            counter.note_arrival(rules, debit.place, by.map(|by| by.cluster));
+            counter.note_arrival(params, debit.place, by.map(|by| by.cluster));
         }
     }
 
     /// The call of this debit has ended, so it arrives no later than now.
-    pub fn note_end(&mut self, terms: Terms, debit: &Debit, now: Stamp) {
-        if let (RateCounter::SlidingWindow(counter), Rules::SlidingWindow(rules)) = (self, Rules::of(terms)) {
-            counter.note_end(rules, debit.place, debit.amount, now.cluster);
+    pub fn note_end(&mut self, terms: CounterParams, debit: &Debit, now: Stamp) {
+        if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(params)) =
+            (self, KindParams::of(terms))
+        {
+            counter.note_end(params, debit.place, debit.amount, now.cluster);
         }
     }
 
     /// What was debited so far may arrive later than the terms say, by `late`.
-    pub fn count_longer(&mut self, terms: Terms, late: Span) {
-        if let (RateCounter::SlidingWindow(counter), Rules::SlidingWindow(rules)) = (self, Rules::of(terms)) {
-            counter.count_longer(rules, late);
+    pub fn count_longer(&mut self, terms: CounterParams, late: Nanos) {
+        if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(params)) =
+            (self, KindParams::of(terms))
+        {
+            counter.count_longer(params, late);
         }
     }
 
     /// The most that a vendor who serves nobody else had left when the call that was granted `then` arrived: what is available
     /// now, without what has come back since. `None`: that is too long ago to tell.
-    pub fn available_to(&self, terms: Terms, then: Stamp, now: Stamp) -> Option<i64> {
+    pub fn available_to(&self, terms: CounterParams, then: Stamp, now: Stamp) -> Option<i64> {
         let since = now.cluster.since(then.cluster);
-        let came_back = match (self, Rules::of(terms)) {
-            (RateCounter::TokenBucket(counter), Rules::TokenBucket(rules)) => {
-                return Some(counter.left_to_vendor(rules.bucket, since, now.cluster));
+        let came_back = match (self, KindParams::of(terms)) {
+            (RateCounter::TokenBucket(counter), KindParams::TokenBucket(params)) => {
+                return Some(counter.left_to_vendor(params.bucket, since, now.cluster));
             }
-            (RateCounter::SlidingWindow(counter), Rules::SlidingWindow(rules)) => {
-                if !counter.remembers(rules, then.cluster, now.cluster) {
+            (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(params)) => {
+                if !counter.remembers(params, then.cluster, now.cluster) {
                     return None;
                 }
-                counter.came_back(rules, then.cluster, now.cluster)
+                counter.came_back(params, then.cluster, now.cluster)
             }
             _ => 0,
         };
@@ -168,26 +174,26 @@ impl RateCounter {
     }
 
     /// How much could be granted now; negative in debt.
-    pub fn available(&self, terms: Terms, now: Stamp) -> i64 {
-        let available = with_rules!(self, terms, |counter, rules| counter.available(rules, now));
+    pub fn available(&self, terms: CounterParams, now: Stamp) -> i64 {
+        let available = with_rules!(self, terms, |counter, params| counter.available(params, now));
         i64::try_from(available).unwrap_or(if available < 0 { i64::MIN } else { i64::MAX })
     }
 
     /// How much is in use: spent and not refilled, or counted in the window.
-    pub fn used(&self, terms: Terms, now: Stamp) -> u64 {
-        let used = with_rules!(self, terms, |counter, rules| counter.used(rules, now));
+    pub fn used(&self, terms: CounterParams, now: Stamp) -> u64 {
+        let used = with_rules!(self, terms, |counter, params| counter.used(params, now));
         saturating_u64(used)
     }
 
     /// Whether a call that was granted `then` certainly arrived in the current window, so that what the vendor reported with
     /// it is not about an earlier one. Sliding windows and buckets have no such boundary.
-    pub fn is_of_this_window(&self, terms: Terms, then: Stamp, now: Stamp) -> bool {
-        match (self, Rules::of(terms)) {
-            (Self::CalendarWindow(counter), Rules::CalendarWindow(rules)) => {
-                counter.began_before(rules, then.wall, now.wall)
+    pub fn is_of_this_window(&self, terms: CounterParams, then: Stamp, now: Stamp) -> bool {
+        match (self, KindParams::of(terms)) {
+            (Self::CalendarWindow(counter), KindParams::CalendarWindow(params)) => {
+                counter.began_before(params, then.wall, now.wall)
             }
-            (Self::FirstRequestWindow(counter), Rules::FirstRequestWindow(rules)) => {
-                counter.holds(rules, then.cluster, now.cluster)
+            (Self::FirstRequestWindow(counter), KindParams::FirstRequestWindow(params)) => {
+                counter.holds(params, then.cluster, now.cluster)
             }
             _ => true,
         }
@@ -195,64 +201,74 @@ impl RateCounter {
 
     /// How long to wait when a vendor that counts alike has just reported that nothing is left: until a fixed window is over;
     /// for a tenth of a sliding one, since nobody knows when others used it; until a bucket holds one more.
-    pub fn exhausted_for(&self, terms: Terms, now: Stamp) -> Span {
-        let one_of = |amount: u64, period: Span| Span(period.0.div_ceil(amount.max(1)));
-        match (self, Rules::of(terms)) {
-            (Self::CalendarWindow(counter), Rules::CalendarWindow(rules)) => counter.ends_in(rules, now.wall),
-            (Self::SlidingWindow(_), Rules::SlidingWindow(rules)) => Span(rules.window.period.0 / 10),
-            (Self::TokenBucket(_), Rules::TokenBucket(rules)) => {
-                one_of(rules.bucket.refill_amount, rules.bucket.refill_period)
+    pub fn exhausted_for(&self, terms: CounterParams, now: Stamp) -> Nanos {
+        let one_of = |amount: u64, period: Nanos| Nanos(period.0.div_ceil(amount.max(1)));
+        match (self, KindParams::of(terms)) {
+            (Self::CalendarWindow(counter), KindParams::CalendarWindow(params)) => {
+                counter.ends_in(params, now.wall)
             }
-            (Self::LeakyBucket(_), Rules::LeakyBucket(bucket)) => one_of(bucket.amount, bucket.period),
+            (Self::SlidingWindow(_), KindParams::SlidingWindow(params)) => Nanos(params.window.period.0 / 10),
+            (Self::TokenBucket(_), KindParams::TokenBucket(params)) => {
+                one_of(params.bucket.refill_amount, params.bucket.refill_period)
+            }
+            (Self::LeakyBucket(_), KindParams::LeakyBucket(bucket)) => one_of(bucket.amount, bucket.period),
             _ => self.fresh_in(terms, now),
         }
     }
 
     /// How long until the counter is as good as fresh, provided that nothing is debited. Zero if and only if it cannot be
     /// distinguished from a fresh one.
-    pub fn fresh_in(&self, terms: Terms, now: Stamp) -> Span {
-        with_rules!(self, terms, |counter, rules| counter.fresh_in(rules, now))
+    pub fn fresh_in(&self, terms: CounterParams, now: Stamp) -> Nanos {
+        with_rules!(self, terms, |counter, params| counter.fresh_in(params, now))
     }
 
     /// The same use under new terms of the same kind; the anchor of a fixed window may change too. Nothing is refilled:
     /// what was used stays used, what was left is capped to the new amount. The guarantee under the new terms holds for
     /// what is granted under them.
-    pub fn carry(&self, old: Terms, new: Terms, now: Stamp) -> RateCounter {
-        match (self, Rules::of(old), Rules::of(new)) {
-            (Self::TokenBucket(counter), Rules::TokenBucket(old), Rules::TokenBucket(new)) => {
+    pub fn carry(&self, old: CounterParams, new: CounterParams, now: Stamp) -> RateCounter {
+        match (self, KindParams::of(old), KindParams::of(new)) {
+            (Self::TokenBucket(counter), KindParams::TokenBucket(old), KindParams::TokenBucket(new)) => {
                 Self::TokenBucket(counter.carry(old, new, now))
             }
-            (Self::LeakyBucket(counter), Rules::LeakyBucket(old), Rules::LeakyBucket(new)) => {
+            (Self::LeakyBucket(counter), KindParams::LeakyBucket(old), KindParams::LeakyBucket(new)) => {
                 Self::LeakyBucket(counter.carry(old, new, now))
             }
-            (Self::CalendarWindow(counter), Rules::CalendarWindow(old), Rules::CalendarWindow(new)) => {
-                Self::CalendarWindow(counter.carry(old, new, now))
-            }
-            (Self::CalendarWindow(counter), Rules::CalendarWindow(old), Rules::FirstRequestWindow(new)) => {
+            (
+                Self::CalendarWindow(counter),
+                KindParams::CalendarWindow(old),
+                KindParams::CalendarWindow(new),
+            ) => Self::CalendarWindow(counter.carry(old, new, now)),
+            (
+                Self::CalendarWindow(counter),
+                KindParams::CalendarWindow(old),
+                KindParams::FirstRequestWindow(new),
+            ) => {
                 let used = counter.used(old, now);
                 Self::FirstRequestWindow(FirstRequestWindowCounter::floating(used, old.tolerance, new, now))
             }
             (
                 Self::FirstRequestWindow(counter),
-                Rules::FirstRequestWindow(old),
-                Rules::FirstRequestWindow(new),
+                KindParams::FirstRequestWindow(old),
+                KindParams::FirstRequestWindow(new),
             ) => Self::FirstRequestWindow(counter.carry(old, new, now)),
             (
                 Self::FirstRequestWindow(counter),
-                Rules::FirstRequestWindow(old),
-                Rules::CalendarWindow(new),
+                KindParams::FirstRequestWindow(old),
+                KindParams::CalendarWindow(new),
             ) => Self::CalendarWindow(CalendarWindowCounter::with_use(counter.used(old, now), new, now)),
-            (Self::SlidingWindow(counter), Rules::SlidingWindow(old), Rules::SlidingWindow(new)) => {
-                Self::SlidingWindow(counter.carry(old, new, now))
-            }
+            (
+                Self::SlidingWindow(counter),
+                KindParams::SlidingWindow(old),
+                KindParams::SlidingWindow(new),
+            ) => Self::SlidingWindow(counter.carry(old, new, now)),
             _ => unreachable!("a limit never changes its kind: an update that tries is refused"),
         }
     }
 }
 
 /// The terms, sorted by the counter that goes with them.
-enum Rules<'a> {
-    TokenBucket(token_bucket::Rules<'a>),
+enum KindParams<'a> {
+    TokenBucket(token_bucket::Params<'a>),
     LeakyBucket(&'a LeakyBucket),
     CalendarWindow(Tolerant<'a, FixedWindow>),
     FirstRequestWindow(Tolerant<'a, FixedWindow>),
@@ -260,18 +276,20 @@ enum Rules<'a> {
     Slots,
 }
 
-impl<'a> Rules<'a> {
-    fn of(terms: Terms<'a>) -> Rules<'a> {
+impl<'a> KindParams<'a> {
+    fn of(terms: CounterParams<'a>) -> KindParams<'a> {
         let tolerance = terms.dispatch_tolerance;
         match terms.kind {
-            LimitKind::TokenBucket(bucket) => Rules::TokenBucket(token_bucket::Rules { bucket, tolerance }),
-            LimitKind::LeakyBucket(bucket) => Rules::LeakyBucket(bucket),
+            LimitKind::TokenBucket(bucket) => {
+                KindParams::TokenBucket(token_bucket::Params { bucket, tolerance })
+            }
+            LimitKind::LeakyBucket(bucket) => KindParams::LeakyBucket(bucket),
             LimitKind::FixedWindow(window) => match window.anchor {
-                Anchor::FirstRequest => Rules::FirstRequestWindow(Tolerant { window, tolerance }),
-                _ => Rules::CalendarWindow(Tolerant { window, tolerance }),
+                Anchor::FirstRequest => KindParams::FirstRequestWindow(Tolerant { window, tolerance }),
+                _ => KindParams::CalendarWindow(Tolerant { window, tolerance }),
             },
-            LimitKind::SlidingWindow(window) => Rules::SlidingWindow(Tolerant { window, tolerance }),
-            LimitKind::Concurrency(_) => Rules::Slots,
+            LimitKind::SlidingWindow(window) => KindParams::SlidingWindow(Tolerant { window, tolerance }),
+            LimitKind::Concurrency(_) => KindParams::Slots,
         }
     }
 }

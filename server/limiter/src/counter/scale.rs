@@ -1,6 +1,6 @@
 //! Integer arithmetic that the counters share: amounts times periods, and roundings with a direction.
 
-use crate::model::Span;
+use crate::model::Nanos;
 
 /// `value`, or the largest that fits.
 pub(super) fn saturating_u64(value: u128) -> u64 {
@@ -8,7 +8,7 @@ pub(super) fn saturating_u64(value: u128) -> u64 {
 }
 
 /// `amount` over a period in units of which a rate of n per period yields n each nanosecond. Below 2^95.
-pub(super) fn scaled(amount: u64, period: Span) -> u128 {
+pub(super) fn scaled(amount: u64, period: Nanos) -> u128 {
     u128::from(amount) * u128::from(period.as_nanos())
 }
 

@@ -17,9 +17,9 @@ use std::borrow::Cow;
 
 use minicbor::{Decode, Encode};
 
-use super::{Debit, RateCounter, Terms, debit::Place};
+use super::{CounterParams, Debit, RateCounter, debit::Place};
 use crate::model::{
-    Concurrency, FixedWindow, LeakyBucket, LimitKind, SlidingWindow, Span, Stamp, TokenBucket, WallTime,
+    Concurrency, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp, TokenBucket, WallTime,
     percent_of,
 };
 
@@ -46,7 +46,8 @@ impl Covered {
 impl LimitKind {
     /// A share of so many percent, up to 100.
     pub(crate) fn share(&self, percent: u32) -> LimitKind {
-        let rate = |amount: u64, period: Span| (amount * u64::from(percent), Span(period.0 * SHARE_PERIODS));
+        let rate =
+            |amount: u64, period: Nanos| (amount * u64::from(percent), Nanos(period.0 * SHARE_PERIODS));
         match self {
             LimitKind::TokenBucket(bucket) => {
                 let (refill_amount, refill_period) = rate(bucket.refill_amount, bucket.refill_period);
@@ -107,7 +108,7 @@ pub(crate) fn share_parts(kind: &LimitKind) -> i128 {
 pub(crate) fn following<'a>(
     share: Option<&'a RateCounter>,
     whole: Option<&RateCounter>,
-    terms: Terms,
+    terms: CounterParams,
     now: Stamp,
 ) -> Cow<'a, RateCounter> {
     match (share, whole) {
@@ -132,7 +133,7 @@ impl RateCounter {
     }
 
     /// What is left, in parts; negative in debt.
-    pub(crate) fn parts_left(&self, terms: Terms, now: Stamp) -> i128 {
+    pub(crate) fn parts_left(&self, terms: CounterParams, now: Stamp) -> i128 {
         match (self, terms.kind) {
             (RateCounter::TokenBucket(counter), LimitKind::TokenBucket(bucket)) => {
                 counter.parts_left(bucket, now.cluster)
@@ -142,7 +143,7 @@ impl RateCounter {
     }
 
     /// Debits as much of `amount` as is left.
-    pub(crate) fn cover(&mut self, terms: Terms, amount: u64, now: Stamp) -> Option<Covered> {
+    pub(crate) fn cover(&mut self, terms: CounterParams, amount: u64, now: Stamp) -> Option<Covered> {
         let wanted = i128::from(amount) * parts_per_unit(terms.kind);
         let parts = self.parts_left(terms, now).min(wanted).cast_unsigned();
         if parts.cast_signed() <= 0 {
@@ -160,7 +161,14 @@ impl RateCounter {
 
     /// The debit turned out to weigh `amount`: refunds what was covered beyond it, but no more than `given` parts, which is
     /// what the limit itself got back.
-    pub(crate) fn uncover(&mut self, terms: Terms, covered: &Covered, amount: u64, given: i128, now: Stamp) {
+    pub(crate) fn uncover(
+        &mut self,
+        terms: CounterParams,
+        covered: &Covered,
+        amount: u64,
+        given: i128,
+        now: Stamp,
+    ) {
         let kept = i128::from(amount) * parts_per_unit(terms.kind);
         let surplus = (covered.parts.cast_signed() - kept).min(given);
         if surplus <= 0 {
@@ -179,7 +187,7 @@ impl RateCounter {
     }
 
     /// When the last window that would count a grant of now is over. Only for calendar windows, whose ends are known.
-    pub(crate) fn counts_until(&self, terms: Terms, now: Stamp) -> Option<WallTime> {
+    pub(crate) fn counts_until(&self, terms: CounterParams, now: Stamp) -> Option<WallTime> {
         match (self, terms.kind) {
             (RateCounter::CalendarWindow(counter), LimitKind::FixedWindow(window)) => {
                 Some(counter.counts_until(window, terms.dispatch_tolerance, now.wall))

@@ -26,7 +26,7 @@ use super::{
     debit::Place,
     kind::{Counter, Tolerant},
 };
-use crate::model::{ClusterTime, SlidingWindow, Span, Stamp};
+use crate::model::{ClusterTime, Nanos, SlidingWindow, Stamp};
 
 /// The state of a sliding window.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -52,9 +52,9 @@ struct SubBucket {
     used: u64,
 }
 
-type Rules<'a> = Tolerant<'a, SlidingWindow>;
+type Params<'a> = Tolerant<'a, SlidingWindow>;
 
-impl Rules<'_> {
+impl Params<'_> {
     fn width_ns(&self) -> u64 {
         self.window.period.as_nanos().div_ceil(u64::from(self.window.resolution))
     }
@@ -64,8 +64,8 @@ impl Rules<'_> {
     }
 
     /// How long a sub-bucket that counts no more can be kept without taking more memory than its limit is charged for.
-    fn kept_for(&self) -> Span {
-        Span((self.window.period.0 / 4).min((self.window.period.0 / 2).saturating_sub(self.tolerance.0)))
+    fn kept_for(&self) -> Nanos {
+        Nanos((self.window.period.0 / 4).min((self.window.period.0 / 2).saturating_sub(self.tolerance.0)))
     }
 
     /// The moment from which a sub-bucket counts no more.
@@ -77,14 +77,14 @@ impl Rules<'_> {
 }
 
 impl SlidingWindowCounter {
-    fn counted(&self, rules: Rules<'_>, now: ClusterTime) -> u128 {
-        let over = self.sub_buckets.iter().take_while(|sub| rules.counts_until(sub.index) <= now);
+    fn counted(&self, params: Params<'_>, now: ClusterTime) -> u128 {
+        let over = self.sub_buckets.iter().take_while(|sub| params.counts_until(sub.index) <= now);
         self.sum - over.map(|sub| u128::from(sub.used)).sum::<u128>()
     }
 
     /// Drops the sub-buckets that have not counted for so long.
-    fn drop_passed(&mut self, rules: Rules<'_>, for_long: Span, now: ClusterTime) {
-        let has_passed = |sub: &&SubBucket| rules.counts_until(sub.index) + for_long <= now;
+    fn drop_passed(&mut self, params: Params<'_>, for_long: Nanos, now: ClusterTime) {
+        let has_passed = |sub: &&SubBucket| params.counts_until(sub.index) + for_long <= now;
         while let Some(oldest) = self.sub_buckets.front().filter(has_passed) {
             self.sum -= u128::from(oldest.used);
             self.sub_buckets.pop_front();
@@ -97,20 +97,20 @@ impl SlidingWindowCounter {
     }
 
     /// What counted at `then`, and does not any more. Exact for as long ago as sub-buckets are kept.
-    pub(super) fn came_back(&self, rules: Rules<'_>, then: ClusterTime, now: ClusterTime) -> u128 {
-        let counted = |sub: &&SubBucket| rules.counts_until(sub.index) <= now;
-        let since = |sub: &&SubBucket| rules.counts_until(sub.index) > then;
+    pub(super) fn came_back(&self, params: Params<'_>, then: ClusterTime, now: ClusterTime) -> u128 {
+        let counted = |sub: &&SubBucket| params.counts_until(sub.index) <= now;
+        let since = |sub: &&SubBucket| params.counts_until(sub.index) > then;
         self.sub_buckets.iter().take_while(counted).filter(since).map(|sub| u128::from(sub.used)).sum()
     }
 
     /// Whether a call that was granted `then` can still be compared with what was counted then.
-    pub(super) fn remembers(&self, rules: Rules<'_>, then: ClusterTime, now: ClusterTime) -> bool {
-        now.since(then) <= rules.kept_for()
+    pub(super) fn remembers(&self, params: Params<'_>, then: ClusterTime, now: ClusterTime) -> bool {
+        now.since(then) <= params.kept_for()
     }
 
     /// What is counted so far may arrive later by `late`, so it counts for longer.
-    pub(super) fn count_longer(&mut self, rules: Rules<'_>, late: Span) {
-        let later = late.0.div_ceil(rules.width_ns());
+    pub(super) fn count_longer(&mut self, params: Params<'_>, late: Nanos) {
+        let later = late.0.div_ceil(params.width_ns());
         self.sub_buckets.iter_mut().for_each(|sub| sub.index = sub.index.saturating_add(later));
     }
 
@@ -125,11 +125,11 @@ impl SlidingWindowCounter {
     }
 
     /// The call that was counted at `place` has ended, and weighs `amount`. If it still counts, it does for a period from now.
-    pub(super) fn note_end(&mut self, rules: Rules<'_>, place: Place, amount: u64, now: ClusterTime) {
+    pub(super) fn note_end(&mut self, params: Params<'_>, place: Place, amount: u64, now: ClusterTime) {
         let Place::Sliding { width_ns, index } = place else { return };
-        let counts = width_ns == rules.width_ns() && now < rules.counts_until(index);
+        let counts = width_ns == params.width_ns() && now < params.counts_until(index);
         let Some(position) = self.position(index).filter(|_| counts) else { return };
-        let index = rules.index_of(now - rules.tolerance);
+        let index = params.index_of(now - params.tolerance);
         let moved = self.sub_buckets[position].used.min(amount);
         self.sub_buckets[position].used -= moved;
         self.sum -= u128::from(moved);
@@ -156,17 +156,17 @@ impl SlidingWindowCounter {
 }
 
 impl Counter for SlidingWindowCounter {
-    type Rules<'a> = Rules<'a>;
+    type Params<'a> = Params<'a>;
 
-    fn fresh(_: Rules<'_>, _: Stamp) -> Self {
+    fn fresh(_: Params<'_>, _: Stamp) -> Self {
         SlidingWindowCounter::default()
     }
 
-    fn earliest(&self, rules: Rules<'_>, amount: u64, from: Stamp) -> Stamp {
-        let fits = |counted: u128| counted + u128::from(amount) <= u128::from(rules.window.amount);
+    fn earliest(&self, params: Params<'_>, amount: u64, from: Stamp) -> Stamp {
+        let fits = |counted: u128| counted + u128::from(amount) <= u128::from(params.window.amount);
         let (mut counted, mut at) = (self.sum, from.cluster);
         for sub in &self.sub_buckets {
-            let until = rules.counts_until(sub.index);
+            let until = params.counts_until(sub.index);
             if until > at && fits(counted) {
                 break;
             }
@@ -176,53 +176,53 @@ impl Counter for SlidingWindowCounter {
         from.after(at.since(from.cluster))
     }
 
-    fn debit(&mut self, rules: Rules<'_>, amount: u64, now: Stamp) -> Place {
-        let kept_for = if self.remembers { rules.kept_for() } else { Span::ZERO };
-        self.drop_passed(rules, kept_for, now.cluster);
-        let index = self.count(rules.index_of(now.cluster), amount);
-        Place::Sliding { width_ns: rules.width_ns(), index }
+    fn debit(&mut self, params: Params<'_>, amount: u64, now: Stamp) -> Place {
+        let kept_for = if self.remembers { params.kept_for() } else { Nanos::ZERO };
+        self.drop_passed(params, kept_for, now.cluster);
+        let index = self.count(params.index_of(now.cluster), amount);
+        Place::Sliding { width_ns: params.width_ns(), index }
     }
 
-    fn refund(&mut self, rules: Rules<'_>, place: Place, surplus: u64, _: Stamp) {
+    fn refund(&mut self, params: Params<'_>, place: Place, surplus: u64, _: Stamp) {
         let Place::Sliding { width_ns, index } = place else { return };
         // After the width of the sub-buckets changed, nobody knows which one holds it.
-        let Some(position) = self.position(index).filter(|_| width_ns == rules.width_ns()) else { return };
+        let Some(position) = self.position(index).filter(|_| width_ns == params.width_ns()) else { return };
         let sub = &mut self.sub_buckets[position];
         let given = sub.used.min(surplus);
         sub.used -= given;
         self.sum -= u128::from(given);
     }
 
-    fn debit_extra(&mut self, rules: Rules<'_>, place: Place, extra: u64, now: Stamp) -> Place {
+    fn debit_extra(&mut self, params: Params<'_>, place: Place, extra: u64, now: Stamp) -> Place {
         match place {
-            Place::Sliding { width_ns, index } if width_ns == rules.width_ns() => {
+            Place::Sliding { width_ns, index } if width_ns == params.width_ns() => {
                 if let Some(position) = self.position(index) {
                     self.grow(position, extra);
                 }
                 place
             }
-            _ => self.debit(rules, extra, now),
+            _ => self.debit(params, extra, now),
         }
     }
 
-    fn available(&self, rules: Rules<'_>, now: Stamp) -> i128 {
-        i128::from(rules.window.amount) - self.used(rules, now).cast_signed()
+    fn available(&self, params: Params<'_>, now: Stamp) -> i128 {
+        i128::from(params.window.amount) - self.used(params, now).cast_signed()
     }
 
-    fn used(&self, rules: Rules<'_>, now: Stamp) -> u128 {
-        self.counted(rules, now.cluster)
+    fn used(&self, params: Params<'_>, now: Stamp) -> u128 {
+        self.counted(params, now.cluster)
     }
 
-    fn fresh_in(&self, rules: Rules<'_>, now: Stamp) -> Span {
+    fn fresh_in(&self, params: Params<'_>, now: Stamp) -> Nanos {
         let youngest = self.sub_buckets.iter().rev().find(|sub| sub.used > 0);
-        youngest.map_or(Span::ZERO, |sub| rules.counts_until(sub.index).since(now.cluster))
+        youngest.map_or(Nanos::ZERO, |sub| params.counts_until(sub.index).since(now.cluster))
     }
 
     /// What is counted stays counted. If the width of the sub-buckets changes, it moves to the sub-bucket of the last moment
     /// at which it can have been granted.
-    fn carry(&self, old: Rules<'_>, new: Rules<'_>, now: Stamp) -> Self {
+    fn carry(&self, old: Params<'_>, new: Params<'_>, now: Stamp) -> Self {
         let mut counted = self.clone();
-        counted.drop_passed(old, Span::ZERO, now.cluster);
+        counted.drop_passed(old, Nanos::ZERO, now.cluster);
         if old.width_ns() == new.width_ns() {
             return counted;
         }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
 use super::slab::Slab;
-use crate::model::{ClusterTime, Concurrency, PermitId, Span};
+use crate::model::{ClusterTime, Concurrency, Nanos, PermitId};
 
 /// The slots of one concurrency limit for one scope value. Times must not go backwards from call to call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl Slots {
         }
         // From here on the count rises as pending slots begin to count, and falls only when slots are reclaimed.
         let mut pending = self.pending().skip_while(|held| held.counts_from(terms) <= from).peekable();
-        let mut reclaims = self.by_reclaim.range((from + Span(1), 0)..).peekable();
+        let mut reclaims = self.by_reclaim.range((from + Nanos(1), 0)..).peekable();
         while let Some(&&(moment, _)) = reclaims.peek() {
             while let Some(held) = pending.next_if(|held| held.counts_from(terms) <= moment) {
                 counting += u64::from(held.counts_from(terms) < held.reclaim_at);
@@ -162,8 +162,8 @@ impl Slots {
     }
 
     /// How long until none is held, provided that none is extended or added.
-    pub fn fresh_in(&self, now: ClusterTime) -> Span {
-        self.by_reclaim.last().map_or(Span::ZERO, |(at, _)| at.since(now))
+    pub fn fresh_in(&self, now: ClusterTime) -> Nanos {
+        self.by_reclaim.last().map_or(Nanos::ZERO, |(at, _)| at.since(now))
     }
 
     /// The terms changed: determines again which slots count. The ends of the slots stay as they are.

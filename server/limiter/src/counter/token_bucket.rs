@@ -30,7 +30,7 @@ use super::{
     kind::Counter,
     scale::{div_floor, rescale_down, rescale_up, saturating_u64, scaled},
 };
-use crate::model::{ClusterTime, Span, Stamp, TokenBucket};
+use crate::model::{ClusterTime, Nanos, Stamp, TokenBucket};
 
 /// The state of a token bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -55,15 +55,15 @@ pub struct TokenBucketCounter {
 
 /// A bucket, and how late its calls can arrive.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rules<'a> {
+pub(super) struct Params<'a> {
     pub(super) bucket: &'a TokenBucket,
-    pub(super) tolerance: Span,
+    pub(super) tolerance: Nanos,
 }
 
-impl Rules<'_> {
+impl Params<'_> {
     /// What is refilled while calls can be on their way, in parts.
     fn kept_back(self) -> u128 {
-        let Rules { bucket, tolerance } = self;
+        let Params { bucket, tolerance } = self;
         let refilled = u128::from(tolerance.as_nanos()) * u128::from(bucket.refill_amount);
         refilled.min(scaled(bucket.capacity.saturating_sub(1), bucket.refill_period) / 2)
     }
@@ -77,49 +77,49 @@ impl TokenBucketCounter {
     }
 
     /// What is missing from the capacity and what is kept back, as long as nothing but time passes.
-    fn in_use(&self, rules: Rules, now: ClusterTime) -> u128 {
-        self.falling(rules, now).min(self.spent.saturating_add(self.refilled.unwrap_or(0)))
+    fn in_use(&self, params: Params, now: ClusterTime) -> u128 {
+        self.falling(params, now).min(self.spent.saturating_add(self.refilled.unwrap_or(0)))
     }
 
-    fn falling(&self, rules: Rules, now: ClusterTime) -> u128 {
-        let kept_back = if self.refilled.is_some() { rules.kept_back() } else { 0 };
+    fn falling(&self, params: Params, now: ClusterTime) -> u128 {
+        let kept_back = if self.refilled.is_some() { params.kept_back() } else { 0 };
         let elapsed = u128::from(now.since(self.at).as_nanos());
-        let refilled = elapsed * u128::from(rules.bucket.refill_amount);
+        let refilled = elapsed * u128::from(params.bucket.refill_amount);
         self.spent.saturating_add(kept_back).saturating_sub(refilled)
     }
 
-    fn refill(&mut self, rules: &TokenBucket, now: ClusterTime) {
-        let spent = self.spent_at(rules, now);
+    fn refill(&mut self, params: &TokenBucket, now: ClusterTime) {
+        let spent = self.spent_at(params, now);
         let refilled = self.spent - spent;
         self.refilled = self.refilled.map(|before| before.saturating_add(refilled));
         (self.spent, self.at) = (spent, now);
     }
 
-    fn spent_at(&self, rules: &TokenBucket, now: ClusterTime) -> u128 {
+    fn spent_at(&self, params: &TokenBucket, now: ClusterTime) -> u128 {
         let elapsed = u128::from(now.since(self.at).as_nanos());
-        self.spent.saturating_sub(elapsed * u128::from(rules.refill_amount))
+        self.spent.saturating_sub(elapsed * u128::from(params.refill_amount))
     }
 
     /// What is left, in parts: units of which one token is the refill period (in ns). Negative in debt.
-    pub(super) fn parts_left(&self, rules: &TokenBucket, now: ClusterTime) -> i128 {
-        let capacity = scaled(rules.capacity, rules.refill_period).cast_signed();
-        capacity - i128::try_from(self.spent_at(rules, now)).unwrap_or(i128::MAX)
+    pub(super) fn parts_left(&self, params: &TokenBucket, now: ClusterTime) -> i128 {
+        let capacity = scaled(params.capacity, params.refill_period).cast_signed();
+        capacity - i128::try_from(self.spent_at(params, now)).unwrap_or(i128::MAX)
     }
 
     /// What a vendor who serves nobody else had left so long ago. All calls may have arrived by then: nothing is kept back.
-    pub(super) fn left_to_vendor(&self, rules: &TokenBucket, ago: Span, now: ClusterTime) -> i64 {
-        let period = rules.refill_period.as_nanos();
-        let refilled = u128::from(ago.as_nanos()) * u128::from(rules.refill_amount);
+    pub(super) fn left_to_vendor(&self, params: &TokenBucket, ago: Nanos, now: ClusterTime) -> i64 {
+        let period = params.refill_period.as_nanos();
+        let refilled = u128::from(ago.as_nanos()) * u128::from(params.refill_amount);
         let refilled = i64::try_from(refilled.div_ceil(u128::from(period.max(1)))).unwrap_or(i64::MAX);
-        let left = div_floor(self.parts_left(rules, now), period);
+        let left = div_floor(self.parts_left(params, now), period);
         let left = i64::try_from(left).unwrap_or(if left < 0 { i64::MIN } else { i64::MAX });
         left.saturating_sub(refilled)
     }
 
     /// Debits so many parts.
-    pub(super) fn debit_parts(&mut self, rules: &TokenBucket, parts: u128, now: ClusterTime) -> Place {
+    pub(super) fn debit_parts(&mut self, params: &TokenBucket, parts: u128, now: ClusterTime) -> Place {
         let number = self.debits;
-        self.refill(rules, now);
+        self.refill(params, now);
         self.dips.record(number, self.spent);
         self.spent = self.spent.saturating_add(parts);
         self.debits += 1;
@@ -127,72 +127,72 @@ impl TokenBucketCounter {
     }
 
     /// Refunds so many parts of a debit, as far as they were not refilled since.
-    pub(super) fn refund_parts(&mut self, rules: &TokenBucket, place: Place, parts: u128, now: ClusterTime) {
+    pub(super) fn refund_parts(&mut self, params: &TokenBucket, place: Place, parts: u128, now: ClusterTime) {
         let Place::Numbered { at, number } = place else { return };
         if at < self.born {
             return;
         }
         let given = self.dips.refund(number, parts);
-        self.refill(rules, now);
+        self.refill(params, now);
         self.spent = self.spent.saturating_sub(given);
     }
 }
 
 impl Counter for TokenBucketCounter {
-    type Rules<'a> = Rules<'a>;
+    type Params<'a> = Params<'a>;
 
-    fn fresh(_: Rules, now: Stamp) -> Self {
+    fn fresh(_: Params, now: Stamp) -> Self {
         let (at, born) = (now.cluster, now.cluster);
         TokenBucketCounter { spent: 0, at, born, debits: 0, dips: Dips::default(), refilled: None }
     }
 
-    fn earliest(&self, rules: Rules, amount: u64, from: Stamp) -> Stamp {
-        let room = scaled(rules.bucket.capacity - amount, rules.bucket.refill_period);
-        if self.in_use(rules, from.cluster) <= room {
+    fn earliest(&self, params: Params, amount: u64, from: Stamp) -> Stamp {
+        let room = scaled(params.bucket.capacity - amount, params.bucket.refill_period);
+        if self.in_use(params, from.cluster) <= room {
             return from;
         }
-        from.after(refill_time(rules.bucket, self.falling(rules, from.cluster) - room))
+        from.after(refill_time(params.bucket, self.falling(params, from.cluster) - room))
     }
 
-    fn debit(&mut self, rules: Rules, amount: u64, now: Stamp) -> Place {
-        let has_rested = self.in_use(rules, now.cluster) == 0;
-        let parts = scaled(amount, rules.bucket.refill_period);
-        let place = self.debit_parts(rules.bucket, parts, now.cluster);
+    fn debit(&mut self, params: Params, amount: u64, now: Stamp) -> Place {
+        let has_rested = self.in_use(params, now.cluster) == 0;
+        let parts = scaled(amount, params.bucket.refill_period);
+        let place = self.debit_parts(params.bucket, parts, now.cluster);
         if has_rested {
             self.refilled = self.refilled.map(|_| 0);
         }
         place
     }
 
-    fn refund(&mut self, rules: Rules, place: Place, surplus: u64, now: Stamp) {
-        let parts = scaled(surplus, rules.bucket.refill_period);
-        self.refund_parts(rules.bucket, place, parts, now.cluster);
+    fn refund(&mut self, params: Params, place: Place, surplus: u64, now: Stamp) {
+        let parts = scaled(surplus, params.bucket.refill_period);
+        self.refund_parts(params.bucket, place, parts, now.cluster);
     }
 
-    fn debit_extra(&mut self, rules: Rules, _: Place, extra: u64, now: Stamp) -> Place {
-        self.debit_parts(rules.bucket, scaled(extra, rules.bucket.refill_period), now.cluster);
+    fn debit_extra(&mut self, params: Params, _: Place, extra: u64, now: Stamp) -> Place {
+        self.debit_parts(params.bucket, scaled(extra, params.bucket.refill_period), now.cluster);
         Place::Settled
     }
 
-    fn available(&self, rules: Rules, now: Stamp) -> i128 {
-        let capacity = scaled(rules.bucket.capacity, rules.bucket.refill_period).cast_signed();
-        let in_use = i128::try_from(self.in_use(rules, now.cluster)).unwrap_or(i128::MAX);
-        div_floor(capacity - in_use, rules.bucket.refill_period.as_nanos())
+    fn available(&self, params: Params, now: Stamp) -> i128 {
+        let capacity = scaled(params.bucket.capacity, params.bucket.refill_period).cast_signed();
+        let in_use = i128::try_from(self.in_use(params, now.cluster)).unwrap_or(i128::MAX);
+        div_floor(capacity - in_use, params.bucket.refill_period.as_nanos())
     }
 
-    fn used(&self, rules: Rules, now: Stamp) -> u128 {
-        self.in_use(rules, now.cluster).div_ceil(u128::from(rules.bucket.refill_period.as_nanos()))
+    fn used(&self, params: Params, now: Stamp) -> u128 {
+        self.in_use(params, now.cluster).div_ceil(u128::from(params.bucket.refill_period.as_nanos()))
     }
 
-    fn fresh_in(&self, rules: Rules, now: Stamp) -> Span {
-        match self.in_use(rules, now.cluster) {
-            0 => Span::ZERO,
-            _ => refill_time(rules.bucket, self.falling(rules, now.cluster)),
+    fn fresh_in(&self, params: Params, now: Stamp) -> Nanos {
+        match self.in_use(params, now.cluster) {
+            0 => Nanos::ZERO,
+            _ => refill_time(params.bucket, self.falling(params, now.cluster)),
         }
     }
 
     /// Keeps what is left, at most the new capacity: of a larger capacity the difference counts as spent.
-    fn carry(&self, old: Rules, new: Rules, now: Stamp) -> Self {
+    fn carry(&self, old: Params, new: Params, now: Stamp) -> Self {
         let (old, new) = (old.bucket, new.bucket);
         let (old_period, new_period) = (old.refill_period.as_nanos(), new.refill_period.as_nanos());
         let before = self.spent_at(old, now.cluster);
@@ -208,6 +208,6 @@ impl Counter for TokenBucketCounter {
 }
 
 /// How long it takes to refill `spent`, rounded up.
-fn refill_time(rules: &TokenBucket, spent: u128) -> Span {
-    Span(saturating_u64(spent.div_ceil(u128::from(rules.refill_amount))))
+fn refill_time(params: &TokenBucket, spent: u128) -> Nanos {
+    Nanos(saturating_u64(spent.div_ceil(u128::from(params.refill_amount))))
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::HORIZON;
 use crate::model::{
-    Acquire, BudgetCause, CallScope, ClusterTime, Denial, DenialReason, LimitName, MAX_AMOUNT, Span, Stamp,
+    Acquire, BudgetCause, CallScope, ClusterTime, Denial, DenialReason, LimitName, MAX_AMOUNT, Nanos, Stamp,
     StepEstimate,
 };
 
@@ -12,7 +12,7 @@ use crate::model::{
 pub(super) struct CallGroup {
     /// One of them.
     pub call: Acquire,
-    pub call_duration: Span,
+    pub call_duration: Nanos,
     pub calls: u64,
     pub done: u64,
     /// How many are granted as one request.
@@ -24,7 +24,7 @@ pub(super) struct CallGroup {
     /// When the last granted call can begin or, if it takes a slot, has returned.
     pub ends_at: ClusterTime,
     pub impossible: Option<Impossible>,
-    pub delays: Vec<(Bottleneck, Span)>,
+    pub delays: Vec<(Bottleneck, Nanos)>,
 }
 
 /// What delays calls.
@@ -33,7 +33,7 @@ pub(super) enum Bottleneck {
     /// A limit, or a budget's share of it.
     Limit { limit: LimitName, budget: Option<BudgetCause> },
     /// The vendor refused these calls, so that they are paused or paced.
-    Refusal(CallScope),
+    ReplicaError(CallScope),
 }
 
 /// Why calls can never be granted.
@@ -49,7 +49,7 @@ impl Bottleneck {
         if let DenialReason::Paused { calls: Some(calls), .. }
         | DenialReason::Paced { calls: Some(calls), .. } = &denial.reason
         {
-            return Some(Bottleneck::Refusal(CallScope::clone(calls)));
+            return Some(Bottleneck::ReplicaError(CallScope::clone(calls)));
         }
         let limit = denial.limit.clone()?;
         let budget =
@@ -60,13 +60,13 @@ impl Bottleneck {
     pub fn limit(&self) -> Option<&LimitName> {
         match self {
             Bottleneck::Limit { limit, .. } => Some(limit),
-            Bottleneck::Refusal(_) => None,
+            Bottleneck::ReplicaError(_) => None,
         }
     }
 }
 
 impl CallGroup {
-    pub fn new(call: Acquire, calls: u64, call_duration: Span) -> CallGroup {
+    pub fn new(call: Acquire, calls: u64, call_duration: Nanos) -> CallGroup {
         CallGroup {
             call,
             call_duration,
@@ -106,7 +106,7 @@ impl CallGroup {
         }
     }
 
-    pub fn add_delay(&mut self, bottleneck: Option<&Bottleneck>, span: Span) {
+    pub fn add_delay(&mut self, bottleneck: Option<&Bottleneck>, span: Nanos) {
         let Some(bottleneck) = bottleneck else { return };
         match self.delays.iter_mut().find(|(known, _)| known == bottleneck) {
             Some((_, total)) => *total = *total + span,
@@ -126,13 +126,13 @@ impl CallGroup {
         let so_far = u128::from(now.cluster.since(began.cluster).as_nanos());
         let whole = (so_far * u128::from(self.calls)).checked_div(u128::from(self.done));
         let whole = whole.and_then(|whole| u64::try_from(whole).ok()).unwrap_or(u64::MAX);
-        self.ends_at = began.cluster + Span(whole);
+        self.ends_at = began.cluster + Nanos(whole);
     }
 
     pub fn into_estimate(
         self,
         began: Stamp,
-        first_call_after: Option<Span>,
+        first_call_after: Option<Nanos>,
         waiting_ahead: u64,
     ) -> StepEstimate {
         let (limit, budget_cause) = match self.longest_delay(|bottleneck| bottleneck.limit().is_some()) {
@@ -140,7 +140,7 @@ impl CallGroup {
             _ => (None, None),
         };
         let refused = match self.longest_delay(|_| true) {
-            Some(Bottleneck::Refusal(calls)) => Some(calls.clone()),
+            Some(Bottleneck::ReplicaError(calls)) => Some(calls.clone()),
             _ => None,
         };
         let duration = self.ends_at.since(began.cluster);

@@ -30,8 +30,8 @@ use crate::{
     Limiter,
     apply::operations,
     model::{
-        Acquire, Ahead, Command, Label, Rejection, ResourceName, Span, Stamp, StepEstimate, Violation, Work,
-        WorkEstimate, WorkRejection, WorkStep,
+        Acquire, Ahead, Command, CommandError, Label, Nanos, ResourceName, Stamp, StepEstimate, Violation,
+        Work, WorkEstimate, WorkRejection, WorkStep,
     },
 };
 
@@ -40,7 +40,7 @@ const CHUNKS: u64 = 2000;
 
 /// Longer work is not estimated: quotas and calendars will have changed by then. Equal to the longest period
 /// of a limit.
-pub const HORIZON: Span = Span::from_secs(400 * 24 * 3600);
+pub const HORIZON: Nanos = Nanos::from_secs(400 * 24 * 3600);
 
 impl Limiter {
     /// How long the work would take if it began at `stamp`, after the requests that already wait (`ahead`).
@@ -100,8 +100,8 @@ impl Limiter {
         Ok(())
     }
 
-    fn group(&self, work: &Work, step: &WorkStep, now: Stamp) -> Result<CallGroup, Rejection> {
-        let state = self.resources.get(&step.resource).ok_or(Rejection::ResourceNotFound)?;
+    fn group(&self, work: &Work, step: &WorkStep, now: Stamp) -> Result<CallGroup, CommandError> {
+        let state = self.resources.get(&step.resource).ok_or(CommandError::ResourceNotFound)?;
         let problem = self.check(work, step, now)?;
         let mut call = acquire(step, &work.consumer, Label::default());
         // Several calls are simulated as one request, which states their cost.
@@ -114,7 +114,7 @@ impl Limiter {
 
     /// Why a single call could never be granted, if so. The same call with the least cost and amounts tells
     /// an invalid request from one that is too large.
-    fn check(&self, work: &Work, step: &WorkStep, now: Stamp) -> Result<Option<String>, Rejection> {
+    fn check(&self, work: &Work, step: &WorkStep, now: Stamp) -> Result<Option<String>, CommandError> {
         // Limits by subject require one; which one does not matter.
         let subject = || Label::new("any").unwrap_or_default();
         let call = acquire(step, &work.consumer, subject());
@@ -123,10 +123,10 @@ impl Limiter {
         let rejected = |call: Acquire| self.refuse(now, &Command::from(call)).and_then(Result::err);
         match (rejected(least), rejected(call)) {
             (_, None) => Ok(None),
-            (Some(Rejection::Invalid(violation)), _) if !is_about_budgets(&violation, work) => {
-                Err(Rejection::Invalid(violation))
+            (Some(CommandError::Invalid(violation)), _) if !is_about_budgets(&violation, work) => {
+                Err(CommandError::Invalid(violation))
             }
-            (_, Some(Rejection::Invalid(violation))) => {
+            (_, Some(CommandError::Invalid(violation))) => {
                 Ok(Some(format!("a single call can never be granted: {violation}")))
             }
             (_, Some(rejection)) => Err(rejection),

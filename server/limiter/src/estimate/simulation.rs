@@ -15,7 +15,7 @@ use super::{
 use crate::{
     Limiter,
     apply::operations,
-    model::{Acquire, Command, CommandOutcome, Label, Rejection, ResourceName, Scope, Span, Stamp, Work},
+    model::{Acquire, Command, CommandError, CommandOutcome, Label, Nanos, ResourceName, Scope, Stamp, Work},
     state::{Permits, ResourceState, Shared},
 };
 
@@ -72,7 +72,7 @@ impl<'a> Simulation<'a> {
 
     /// How long after the beginning the first call of each group can be granted, on the terms as they are;
     /// none if never.
-    pub fn first_calls(&mut self, groups: &mut [CallGroup]) -> Vec<Option<Span>> {
+    pub fn first_calls(&mut self, groups: &mut [CallGroup]) -> Vec<Option<Nanos>> {
         self.prepare(&mut []);
         let so_far = self.now.cluster.since(self.began.cluster);
         let mut first = Vec::new();
@@ -98,7 +98,7 @@ impl<'a> Simulation<'a> {
                 slots.map_or(group.chunk, |slots| group.chunk.min(slots * group.calls_per_slot).max(1));
             let invalid = |chunk| {
                 let refused = self.copy.refuse(now, &Command::from(group.as_one_request(chunk)));
-                matches!(refused, Some(Err(Rejection::Invalid(_))))
+                matches!(refused, Some(Err(CommandError::Invalid(_))))
             };
             // A budget's share of a limit may be less than a chunk.
             let halves = std::iter::successors(Some(group.chunk), |chunk| Some(chunk / 2));
@@ -185,19 +185,19 @@ impl<'a> Simulation<'a> {
             self.pools[*pool].take(slots, group.call_duration, calls_per_slot, self.now.cluster);
         }
         let lasts = match group.pools.is_empty() {
-            true => Span::ZERO,
-            false => Span(group.call_duration.0.saturating_mul(calls_per_slot)),
+            true => Nanos::ZERO,
+            false => Nanos(group.call_duration.0.saturating_mul(calls_per_slot)),
         };
         group.ends_at = group.ends_at.max(self.now.cluster + lasts);
         group.done += calls;
     }
 
     /// The time of a call, lengthened as the dispatch tolerance is.
-    fn on_these_terms(&self, call_duration: Span) -> Span {
+    fn on_these_terms(&self, call_duration: Nanos) -> Nanos {
         let tolerance = self.original.definition.dispatch_tolerance.0;
         let lengthened =
             self.copy.resources.get(self.name).map_or(0, |state| state.definition.dispatch_tolerance.0);
-        Span(call_duration.0.saturating_mul(lengthened.checked_div(tolerance).unwrap_or(1)))
+        Nanos(call_duration.0.saturating_mul(lengthened.checked_div(tolerance).unwrap_or(1)))
     }
 
     /// Jumps to the next moment at which a group can go on. Returns whether there is one.
@@ -211,7 +211,7 @@ impl<'a> Simulation<'a> {
         }
         let Some(soonest) = waits.iter().map(|(_, wait)| wait.span).min() else { return false };
         let beyond = self.now.after(soonest).cluster.since(self.began.cluster) > HORIZON;
-        let middle = self.now.after(Span(soonest.0 / 2));
+        let middle = self.now.after(Nanos(soonest.0 / 2));
         for (at, Wait { bottleneck, .. }) in waits {
             let bottleneck = self.bottleneck_at(middle, &groups[at]).or(bottleneck);
             groups[at].add_delay(bottleneck.as_ref(), soonest);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     apply::budget::budget_of,
-    model::{ClusterTime, Concurrency, Label, LimitName, Scope, Span},
+    model::{ClusterTime, Concurrency, Label, LimitName, Nanos, Scope},
     state::{Counters, Gate, ResourceState},
 };
 
@@ -21,7 +21,7 @@ pub(super) struct SlotPool {
     pub value: Label,
     pub slots: u64,
     /// A call takes a slot only once it has lasted for this long.
-    counts_after: Span,
+    counts_after: Nanos,
     free: BTreeMap<ClusterTime, u64>,
 }
 
@@ -65,14 +65,14 @@ impl SlotPool {
     }
 
     /// How long calls that follow each other, each lasting `call_duration`, take a slot.
-    fn taken_for(&self, call_duration: Span, calls_per_slot: u64) -> Span {
-        let counted = Span(call_duration.0.saturating_sub(self.counts_after.0));
-        Span(counted.0.saturating_mul(calls_per_slot))
+    fn taken_for(&self, call_duration: Nanos, calls_per_slot: u64) -> Nanos {
+        let counted = Nanos(call_duration.0.saturating_sub(self.counts_after.0));
+        Nanos(counted.0.saturating_mul(calls_per_slot))
     }
 
     /// The first moment from `at` on at which this many slots are free; none if the limit does not have as
     /// many.
-    pub fn earliest(&self, slots: u64, call_duration: Span, at: ClusterTime) -> Option<ClusterTime> {
+    pub fn earliest(&self, slots: u64, call_duration: Nanos, at: ClusterTime) -> Option<ClusterTime> {
         if self.taken_for(call_duration, 1).is_zero() {
             return Some(at);
         }
@@ -85,7 +85,7 @@ impl SlotPool {
     }
 
     /// Takes this many slots that are free at `at`.
-    pub fn take(&mut self, slots: u64, call_duration: Span, calls_per_slot: u64, at: ClusterTime) {
+    pub fn take(&mut self, slots: u64, call_duration: Nanos, calls_per_slot: u64, at: ClusterTime) {
         let taken_for = self.taken_for(call_duration, calls_per_slot);
         if taken_for.is_zero() {
             return;

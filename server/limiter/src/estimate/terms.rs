@@ -13,7 +13,7 @@ use super::{CHUNKS, HORIZON, call_group::CallGroup};
 use crate::{
     apply::{budget::budget_of, operations},
     counter::most,
-    model::{Acquire, Anchor, Limit, LimitKind, LimitName, MAX_AMOUNT, Resource, Scope, Span},
+    model::{Acquire, Anchor, Limit, LimitKind, LimitName, MAX_AMOUNT, Nanos, Resource, Scope},
 };
 
 /// The least number of windows that the work keeps of a limit that is lengthened for the sake of others: so
@@ -24,7 +24,7 @@ const WINDOWS_MIN: u128 = 200;
 pub(super) fn terms(definition: &Resource, subjects: u64, groups: &mut [CallGroup]) -> Resource {
     let mut terms = definition.clone();
     // Permits are released at the moment of their grant.
-    terms.settle_within = Span(1);
+    terms.settle_within = Nanos(1);
     // Nobody can predict how long a vendor fails, nor how its probes will end: the vendor is assumed to be
     // well.
     terms.circuit_breaker = None;
@@ -92,7 +92,7 @@ fn enlarge(terms: &mut Resource, groups: &[CallGroup]) {
 }
 
 /// Rounded up; 0 if the limit is no token bucket.
-fn refilled_within(span: Span, limit: &Limit) -> u128 {
+fn refilled_within(span: Nanos, limit: &Limit) -> u128 {
     let LimitKind::TokenBucket(bucket) = &limit.kind else { return 0 };
     (u128::from(span.0) * u128::from(bucket.refill_amount)).div_ceil(bucket.refill_period.0.max(1).into())
 }

@@ -5,14 +5,14 @@ use super::{
     simulation::Simulation,
     slots::SlotPool,
 };
-use crate::model::{Command, CommandOutcome, Denial, DenialReason, Span, Stamp};
+use crate::model::{Command, CommandOutcome, Denial, DenialReason, Nanos, Stamp};
 
 /// Rounds in which limits and slots may push each other further.
 const ROUNDS_MAX: usize = 64;
 
 /// How long calls have to wait, and for what.
 pub(super) struct Wait {
-    pub span: Span,
+    pub span: Nanos,
     pub bottleneck: Option<Bottleneck>,
 }
 
@@ -43,7 +43,7 @@ impl Simulation<'_> {
         if !is_faster(1, &one) {
             return Ok(whole);
         }
-        let half = Span(whole.span.0 / 2);
+        let half = Nanos(whole.span.0 / 2);
         let sooner = |calls| self.wait(group, calls).is_ok_and(|wait| wait.span < half);
         let part = greatest(1, chunk, sooner);
         let first = self.wait(group, part)?;
@@ -54,8 +54,8 @@ impl Simulation<'_> {
     pub fn wait(&self, group: &CallGroup, calls: u64) -> Result<Wait, Impossible> {
         let acquire = Command::from(group.as_one_request(calls));
         let slots = self.slots_for(group, calls);
-        let mut after = Span::ZERO;
-        let mut longest = Wait { span: Span::ZERO, bottleneck: None };
+        let mut after = Nanos::ZERO;
+        let mut longest = Wait { span: Nanos::ZERO, bottleneck: None };
         for _ in 0..ROUNDS_MAX {
             let at = self.now.after(after);
             let mut more = self.wait_for_limits(&acquire, at)?;
@@ -92,11 +92,11 @@ impl Simulation<'_> {
     fn wait_for_limits(&self, acquire: &Command, at: Stamp) -> Result<Wait, Impossible> {
         match self.copy.refuse(at, acquire) {
             Some(Ok(CommandOutcome::Denied(denial))) => match denial.retry_after {
-                Some(span) => Ok(Wait { span: span.max(Span(1)), bottleneck: Bottleneck::of(&denial) }),
+                Some(span) => Ok(Wait { span: span.max(Nanos(1)), bottleneck: Bottleneck::of(&denial) }),
                 None => Err(self.never(&denial)),
             },
             Some(Err(rejection)) => Err(Impossible { limit: None, problem: rejection.to_string() }),
-            _ => Ok(Wait { span: Span::ZERO, bottleneck: None }),
+            _ => Ok(Wait { span: Nanos::ZERO, bottleneck: None }),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{Label, PermitId, ResourceName, Span};
+use super::{Label, Nanos, PermitId, ResourceName};
 
 /// Whether permits are granted with a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -25,7 +25,7 @@ pub enum KeyState {
 pub struct Pause {
     /// How much longer; absent: until it is resumed.
     #[n(0)]
-    pub left: Option<Span>,
+    pub left: Option<Nanos>,
     /// For people; may be empty.
     #[n(1)]
     pub reason: Label,
@@ -33,9 +33,9 @@ pub struct Pause {
 
 impl Pause {
     /// The shortest pause that can be ordered.
-    pub const SHORTEST: Span = Span::from_millis(1);
+    pub const SHORTEST: Nanos = Nanos::from_millis(1);
     /// The longest with an end: as the longest period of a limit.
-    pub const LONGEST: Span = Span::from_secs(400 * 24 * 3600);
+    pub const LONGEST: Nanos = Nanos::from_secs(400 * 24 * 3600);
 }
 
 /// A key that is not active, or is paused.
@@ -94,24 +94,9 @@ pub struct SetKeyState {
     pub state: KeyState,
 }
 
-/// The vendor asked to wait: grant nothing for so long. Never shortens an earlier wait, so reports may come late and in any
-/// order; and leaves alone what operators ordered.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct HoldBack {
-    /// Which call the vendor answered.
-    #[n(0)]
-    pub called: Called,
-    /// From now on: [`Pause::SHORTEST`] to [`HoldBack::LONGEST`].
-    #[n(1)]
-    pub wait: Span,
-    /// For people.
-    #[n(2)]
-    pub reason: Label,
-}
-
 /// The permit, or the resource and key, with which a vendor was called.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Called {
+pub enum CallTarget {
     /// A permit that is live: its key is meant, or without keys its resource.
     #[n(0)]
     With(#[n(0)] PermitId),
@@ -125,10 +110,4 @@ pub enum Called {
         #[n(1)]
         key: Label,
     },
-}
-
-impl HoldBack {
-    /// The longest wait that one answer can cause, however long a wait it asks for. A vendor that still limits the caller
-    /// then says so again, and a wrong header costs no more than that.
-    pub const LONGEST: Span = Span::from_secs(3600);
 }

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{Label, LimitName, Span, TimeZoneName};
+use super::{Label, LimitName, Nanos, TimeZoneName};
 
 /// A share of the limits for some consumers, who use it together.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -80,12 +80,12 @@ pub struct Queueing {
     pub max_waiters_per_consumer: u32,
     /// A request that has waited for so long gets a share of the permits whatever its priority.
     #[n(2)]
-    pub ageing: Span,
+    pub ageing: Nanos,
 }
 
 impl Default for Queueing {
     fn default() -> Self {
-        Queueing { max_waiters: 10_000, max_waiters_per_consumer: 5_000, ageing: Span::from_secs(30) }
+        Queueing { max_waiters: 10_000, max_waiters_per_consumer: 5_000, ageing: Nanos::from_secs(30) }
     }
 }
 

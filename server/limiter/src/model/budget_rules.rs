@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, collections::BTreeSet};
 
 use super::{
-    Budget, BudgetShare, Label, LimitKind, LimitName, OpenHours, Resource, Schedule, Scope, Span,
+    Budget, BudgetShare, Label, LimitKind, LimitName, Nanos, OpenHours, Resource, Schedule, Scope,
     validate::Check,
 };
 
@@ -44,7 +44,7 @@ impl Resource {
         check.range("max_waiters", "", queueing.max_waiters, 1, Self::MAX_WAITERS);
         let most = queueing.max_waiters.max(1);
         check.range_among("max_waiters_per_consumer", "", queueing.max_waiters_per_consumer, 1, most);
-        check.range("ageing", "", queueing.ageing, Span::from_secs(1), Span::from_secs(3600));
+        check.range("ageing", "", queueing.ageing, Nanos::from_secs(1), Nanos::from_secs(3600));
     }
 
     /// `reserved` is what the budgets so far reserve of each limit.

@@ -3,7 +3,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{CallOutcome, Label, Resource, ResourceName, Scope, Span, validate::Check};
+use super::{CallOutcome, Label, Nanos, Resource, ResourceName, Scope, validate::Check};
 
 /// When a circuit opens, so that no calls are made for a while, and how it closes again.
 ///
@@ -27,21 +27,21 @@ pub struct CircuitBreaker {
     pub minimum_calls: u32,
     /// The window of `failure_percent`. Counted in tenths of it.
     #[n(4)]
-    pub window: Span,
+    pub window: Nanos,
     /// How long it is open the first time. Each time that a probe fails, this doubles.
     #[n(5)]
-    pub open_for: Span,
+    pub open_for: Nanos,
     /// The longest that it is open at a time. It also closes when no probe has failed for so long since the first could be
     /// granted, but not before `probe_timeout` is over.
     #[n(6)]
-    pub max_open_for: Span,
+    pub max_open_for: Nanos,
     /// While it is half-open: the most probes in flight at a time, and how many of them must succeed to close it.
     #[n(7)]
     pub probes: u32,
     /// After so long, or when its lease ends if that is sooner, a probe whose outcome was not reported gives its place to
     /// another.
     #[n(8)]
-    pub probe_timeout: Span,
+    pub probe_timeout: Nanos,
 }
 
 /// Whether permits are granted.
@@ -68,7 +68,7 @@ pub struct CircuitStatus {
     /// Open: until it is half-open. Half-open, and all places for probes are taken: until the first probe times out at the
     /// latest. Else zero.
     #[n(1)]
-    pub left: Span,
+    pub left: Nanos,
     /// How often it has opened since it was last closed.
     #[n(2)]
     pub times_opened: u32,
@@ -90,7 +90,7 @@ pub struct CircuitStatus {
     pub probes_succeeded: u32,
     /// How long it has not been closed. `None`: it is closed, or it opened before this was recorded.
     #[n(8)]
-    pub open_for: Option<Span>,
+    pub open_for: Option<Nanos>,
     /// The last failure that opened it, as far as that is known.
     #[n(9)]
     pub opened_by: Option<CallOutcome>,
@@ -111,9 +111,9 @@ impl CircuitBreaker {
     /// The most probes at a time.
     pub const MAX_PROBES: u32 = 100;
     /// The shortest window, and the shortest time to be open.
-    pub const SHORTEST: Span = Span::from_millis(100);
+    pub const SHORTEST: Nanos = Nanos::from_millis(100);
     /// The longest.
-    pub const LONGEST: Span = Span::from_secs(24 * 3600);
+    pub const LONGEST: Nanos = Nanos::from_secs(24 * 3600);
     /// The most calls that a rule can ask for.
     pub const MAX_CALLS: u32 = 1_000_000;
 }
@@ -127,11 +127,11 @@ impl Default for CircuitBreaker {
             consecutive_failures: 5,
             failure_percent: 50,
             minimum_calls: 20,
-            window: Span::from_secs(60),
-            open_for: Span::from_secs(30),
-            max_open_for: Span::from_secs(600),
+            window: Nanos::from_secs(60),
+            open_for: Nanos::from_secs(30),
+            max_open_for: Nanos::from_secs(600),
             probes: 1,
-            probe_timeout: Span::from_secs(60),
+            probe_timeout: Nanos::from_secs(60),
         }
     }
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
-use super::{CoalesceKey, CoalesceKeyPrefix, ResourceName, Span};
+use super::{CoalesceKey, CoalesceKeyPrefix, Nanos, ResourceName};
 
 /// The lease of a permit with a coalesce key if its request states none and it holds no slot. The public API states it.
-pub const COALESCED_LEASE_DEFAULT: Span = Span::from_secs(60);
+pub const COALESCED_LEASE_DEFAULT: Nanos = Nanos::from_secs(60);
 
 /// How long after the end of its lease a permit with a coalesce key and without slots still keeps others from making the
 /// call, for a holder whose clock runs slow: as the default of a slot's grace. The public API states it.
-pub const COALESCED_GRACE: Span = Span::from_secs(5);
+pub const COALESCED_GRACE: Nanos = Nanos::from_secs(5);
 
 /// The result of a call, for others that want the same.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -22,17 +22,17 @@ pub struct CallResult {
     pub bytes: ResultBytes,
     /// How long it is cached: [`CallResult::TTL_MIN`] to [`CallResult::TTL_MAX`].
     #[n(1)]
-    pub ttl: Span,
+    pub ttl: Nanos,
 }
 
 impl CallResult {
     /// The shortest time that a result is cached, and the default. Requests that wait for it get it through the log, also
     /// when they have to find another leader first.
-    pub const TTL_MIN: Span = Span::from_secs(5);
+    pub const TTL_MIN: Nanos = Nanos::from_secs(5);
     /// Longer than vendors repeat a webhook that was not acknowledged.
-    pub const TTL_MAX: Span = Span::from_secs(30 * 24 * 3600);
+    pub const TTL_MAX: Nanos = Nanos::from_secs(30 * 24 * 3600);
     /// The longest under the first rules.
-    pub(crate) const TTL_MAX_AT_FIRST: Span = Span::from_secs(7 * 24 * 3600);
+    pub(crate) const TTL_MAX_AT_FIRST: Nanos = Nanos::from_secs(7 * 24 * 3600);
 }
 
 /// A result of at most [`ResultBytes::MAX`] bytes. Copies share them, since many requests may get it at once.
@@ -89,7 +89,7 @@ pub struct SharedResult {
     pub bytes: ResultBytes,
     /// How long ago its holder gave it.
     #[n(1)]
-    pub age: Span,
+    pub age: Nanos,
 }
 
 /// Invalidate cached results, and those of the calls in flight: what they found may be outdated.

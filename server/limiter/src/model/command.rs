@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use minicbor::{Decode, Encode};
 
-use crate::rules::Rules;
+use crate::log_version::LogVersion;
 
 use super::{
-    Alternative, Anchor, CallResult, CoalesceKey, Dimension, HoldBack, InvalidateResults, Label, Limit,
-    LimitKind, PauseResource, Report, RequestId, Resource, ResourceName, ResumeResource, SetKeyState, Span,
-    Token, TokenId, TokenName, VendorAnswer,
+    Alternative, Anchor, CallResult, CoalesceKey, Dimension, InvalidateResults, Label, Limit, LimitKind,
+    Nanos, PauseResource, Report, RequestId, Resource, ResourceName, ResumeResource, SetKeyState, Token,
+    TokenId, TokenName, VendorAnswer,
 };
 
 /// A change, as the log carries it. Everything in it was checked as far as it can be without the state.
@@ -46,9 +46,7 @@ pub enum Command {
     /// Take a key out of use, or back into it.
     #[n(9)]
     SetKeyState(#[n(0)] SetKeyState),
-    /// Grant nothing for as long as a vendor asked to wait. In logs from before there were reports.
-    #[n(11)]
-    HoldBack(#[n(0)] HoldBack),
+    // Tag 11 is reserved: released versions decode it as a command that none of them proposes.
     /// Invalidate the cached results of calls.
     #[n(14)]
     InvalidateResults(#[n(0)] InvalidateResults),
@@ -77,26 +75,26 @@ pub enum Command {
 impl Command {
     /// The rules without which a node would not understand it, or leave out a part. A command, field or kind of limit that a
     /// version adds is listed here.
-    pub fn needed_rules(&self) -> Rules {
+    pub fn needed_rules(&self) -> LogVersion {
         let resource = match self {
             Command::CreateResource(resource, _) => resource,
             Command::UpdateResource(update) => &update.resource,
-            Command::CreateToken(_) | Command::RevokeToken(_) => return Rules::TOKENS,
-            _ => return Rules::FIRST,
+            Command::CreateToken(_) | Command::RevokeToken(_) => return LogVersion::TOKENS,
+            _ => return LogVersion::FIRST,
         };
         let follows_months = |limit: &Limit| match &limit.kind {
             LimitKind::FixedWindow(window) => matches!(window.anchor, Anchor::Month(..) | Anchor::Week(..)),
             _ => false,
         };
         if resource.limits.iter().any(|limit| limit.renamed_from.is_some()) {
-            return Rules::RENAMED_LIMITS_KEEP_THEIR_STATE;
+            return LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE;
         }
         if resource.limits.iter().any(follows_months) {
-            return Rules::WINDOWS_FOLLOW_MONTHS;
+            return LogVersion::WINDOWS_FOLLOW_MONTHS;
         }
         match resource.known_operations.is_default() {
-            true => Rules::FIRST,
-            false => Rules::OPERATIONS_ARE_KNOWN,
+            true => LogVersion::FIRST,
+            false => LogVersion::OPERATIONS_ARE_KNOWN,
         }
     }
 }
@@ -154,7 +152,7 @@ pub struct Acquire {
     pub priority: Priority,
     /// How long the lease lasts; the limit's default if absent.
     #[n(8)]
-    pub lease: Option<Span>,
+    pub lease: Option<Nanos>,
     /// Makes retries safe (an idempotency key).
     #[n(9)]
     pub request_id: Option<RequestId>,
@@ -225,7 +223,7 @@ pub struct Renew {
     pub permit: PermitId,
     /// From now; the limit's default if absent.
     #[n(1)]
-    pub lease: Option<Span>,
+    pub lease: Option<Nanos>,
 }
 
 /// End a permit.

@@ -3,8 +3,8 @@
 use minicbor::{Decode, Encode};
 
 use super::{
-    CallLabel, CallOutcome, CallScope, CircuitStatus, HoldBack, Label, LimitName, Pause, PermitId, Resource,
-    ResourceName, Span, validate::Check,
+    CallLabel, CallOutcome, CallScope, CircuitStatus, Label, LimitName, Nanos, Pause, PermitId, Resource,
+    ResourceName, validate::Check,
 };
 
 /// How a resource reacts to what its vendor answers.
@@ -16,13 +16,13 @@ pub struct FeedbackRules {
     /// How long the rate takes to rise to the full one after a pause that the vendor requested, and after an outage. Zero: it
     /// is full at once.
     #[n(1)]
-    pub ramp: Span,
+    pub ramp: Nanos,
     /// The share of the full rate at which the ramp begins.
     #[n(2)]
     pub ramp_from_percent: u32,
     /// How long the pace would take to rise from nothing to the full rate.
     #[n(3)]
-    pub pace_recovery: Span,
+    pub pace_recovery: Nanos,
     /// The least share of the full rate to which refusals lower the pace.
     #[n(4)]
     pub pace_floor_percent: u32,
@@ -32,14 +32,14 @@ pub struct FeedbackRules {
     pub trusted_percent: u32,
     /// The longest that one answer makes everybody wait.
     #[n(6)]
-    pub longest_wait: Span,
+    pub longest_wait: Nanos,
 }
 
 impl FeedbackRules {
     /// The longest ramp, and the longest recovery.
-    pub const LONGEST: Span = Span::from_secs(24 * 3600);
+    pub const LONGEST: Nanos = Nanos::from_secs(24 * 3600);
     /// The shortest recovery.
-    pub const SHORTEST_RECOVERY: Span = Span::from_secs(1);
+    pub const SHORTEST_RECOVERY: Nanos = Nanos::from_secs(1);
 }
 
 impl Default for FeedbackRules {
@@ -48,12 +48,12 @@ impl Default for FeedbackRules {
     fn default() -> FeedbackRules {
         FeedbackRules {
             vendor: Label::default(),
-            ramp: Span::from_secs(10),
+            ramp: Nanos::from_secs(10),
             ramp_from_percent: 10,
-            pace_recovery: Span::from_secs(300),
+            pace_recovery: Nanos::from_secs(300),
             pace_floor_percent: 10,
             trusted_percent: 50,
-            longest_wait: HoldBack::LONGEST,
+            longest_wait: VendorAnswer::LONGEST_WAIT,
         }
     }
 }
@@ -62,13 +62,13 @@ impl Resource {
     pub(super) fn check_feedback(&self, check: &mut Check) {
         const PATH: &str = "feedback";
         let rules = &self.feedback;
-        check.range(PATH, "ramp", rules.ramp, Span::ZERO, FeedbackRules::LONGEST);
+        check.range(PATH, "ramp", rules.ramp, Nanos::ZERO, FeedbackRules::LONGEST);
         check.range(PATH, "ramp_from_percent", rules.ramp_from_percent, 1, 100);
         let (shortest, longest) = (FeedbackRules::SHORTEST_RECOVERY, FeedbackRules::LONGEST);
         check.range(PATH, "pace_recovery", rules.pace_recovery, shortest, longest);
         check.range(PATH, "pace_floor_percent", rules.pace_floor_percent, 1, 100);
         check.range(PATH, "trusted_percent", rules.trusted_percent, 0, 100);
-        check.range(PATH, "longest_wait", rules.longest_wait, Pause::SHORTEST, HoldBack::LONGEST);
+        check.range(PATH, "longest_wait", rules.longest_wait, Pause::SHORTEST, VendorAnswer::LONGEST_WAIT);
     }
 }
 
@@ -105,10 +105,10 @@ pub struct Report {
 /// What a vendor reported of its limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct VendorAnswer {
-    /// How long it asks to wait, from now on: [`Pause::SHORTEST`] to [`HoldBack::LONGEST`]. Cut to
+    /// How long it asks to wait, from now on: [`Pause::SHORTEST`] to [`VendorAnswer::LONGEST_WAIT`]. Cut to
     /// [`FeedbackRules::longest_wait`].
     #[n(0)]
-    pub wait: Option<Span>,
+    pub wait: Option<Nanos>,
     /// For people, why.
     #[n(1)]
     pub reason: Label,
@@ -127,6 +127,12 @@ pub struct VendorAnswer {
     /// not say. If `exhausted` names limits of the resource, these say it.
     #[n(5)]
     pub concerns: Option<Vec<CallLabel>>,
+}
+
+impl VendorAnswer {
+    /// The longest wait that one answer can cause. A vendor that still limits the caller afterwards says so again, so a wrong
+    /// header costs no more than this.
+    pub const LONGEST_WAIT: Nanos = Nanos::from_secs(3600);
 }
 
 /// What a vendor reported of a limit.
@@ -197,10 +203,10 @@ pub struct PaceStatus {
     pub full_rate: u64,
     /// Until then.
     #[n(2)]
-    pub full_in: Span,
+    pub full_in: Nanos,
     /// Until the next permit.
     #[n(3)]
-    pub next_in: Span,
+    pub next_in: Nanos,
     /// Why it began. `None`: it began before this was recorded.
     #[n(4)]
     pub cause: Option<PaceCause>,
@@ -246,7 +252,7 @@ pub struct ReportedAmount {
     pub amount: u64,
     /// How long ago it was last reported.
     #[n(1)]
-    pub ago: Span,
+    pub ago: Nanos,
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
-//! What the limiter answers. A denial is an answer; a [`Rejection`] says what the caller can do next.
+//! What the limiter answers. A denial is an answer; a [`CommandError`] says what the caller can do next.
 
 use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
 
 use super::{
-    BudgetCause, BudgetName, CallScope, CircuitStatus, KeyStatus, Label, LimitName, PaceStatus, Pause,
-    PermitId, Resource, ResourceName, SharedResult, Span, TokenId, TokenQuota, VendorStatus, Violation,
+    BudgetCause, BudgetName, CallScope, CircuitStatus, KeyStatus, Label, LimitName, Nanos, PaceStatus, Pause,
+    PermitId, Resource, ResourceName, SharedResult, TokenId, TokenQuota, VendorStatus, Violation,
 };
 
 /// The answer to one command: the outcome, or why the command could not be carried out. A rejection changes nothing.
-pub type CommandResult = Result<CommandOutcome, Rejection>;
+pub type CommandResult = Result<CommandOutcome, CommandError>;
 
 /// What a command did.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -22,10 +22,10 @@ pub enum CommandOutcome {
     Denied(#[n(0)] Denial),
     /// The lease now ends this long from now.
     #[n(2)]
-    Renewed(#[n(0)] Span),
+    Renewed(#[n(0)] Nanos),
     /// The permit ended after it was held for so long.
     #[n(3)]
-    Released(#[n(0)] Span),
+    Released(#[n(0)] Nanos),
     /// A resource was created, updated, paused or resumed, or a key of it changed its state.
     #[n(4)]
     Stored(#[n(0)] StoredResource),
@@ -50,7 +50,7 @@ pub enum CommandOutcome {
     /// The report was applied. For so long nothing is granted with its key; zero if permits are granted, or if only an
     /// operator changes that.
     #[n(7)]
-    Reported(#[n(0)] Span),
+    Reported(#[n(0)] Nanos),
 }
 
 /// A resource, how often it was changed, and what operators ordered about it.
@@ -91,10 +91,10 @@ pub struct Grant {
     pub key: Label,
     /// How long the call may still be dispatched; absent when no window applies.
     #[n(2)]
-    pub use_within: Option<Span>,
+    pub use_within: Option<Nanos>,
     /// How long the slots are held; absent when there are none.
     #[n(3)]
-    pub lease: Option<Span>,
+    pub lease: Option<Nanos>,
     /// One for each concurrency limit that applies (without shadow limits).
     #[cbor(n(4), with = "super::inline")]
     pub slots: SmallVec<[Slot; 1]>,
@@ -155,7 +155,7 @@ pub struct Denial {
     /// Until the pause is over and all have room; exact if nobody else acquires or releases, and no operator intervenes.
     /// Absent where only an operator ends it.
     #[n(2)]
-    pub retry_after: Option<Span>,
+    pub retry_after: Option<Nanos>,
     /// Why it was denied.
     #[cbor(n(3), default)]
     pub reason: DenialReason,
@@ -254,9 +254,9 @@ pub struct ExhaustedLimit {
     /// Requested.
     #[n(4)]
     pub requested: u64,
-    /// Until it has room; [`Span::MAX`] if not before an operator makes room.
+    /// Until it has room; [`Nanos::MAX`] if not before an operator makes room.
     #[n(5)]
-    pub retry_after: Span,
+    pub retry_after: Nanos,
     /// How a budget prevents the grant: the limit itself has room, or the budget is closed.
     #[n(6)]
     pub budget: Option<BudgetCause>,
@@ -264,7 +264,7 @@ pub struct ExhaustedLimit {
 
 /// Why a command could not be carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
-pub enum Rejection {
+pub enum CommandError {
     /// No resource of that name.
     #[error("there is no resource of that name")]
     #[n(0)]

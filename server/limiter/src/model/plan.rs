@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 
 use super::{
-    BudgetCause, CallScope, Dimension, Label, LimitName, Priority, Rejection, ResourceName, Span, WallTime,
+    BudgetCause, CallScope, CommandError, Dimension, Label, LimitName, Nanos, Priority, ResourceName,
+    WallTime,
 };
 
 /// Work to plan.
@@ -48,7 +49,7 @@ pub struct WorkStep {
     pub key: Label,
     /// How long a call holds its slots.
     #[n(6)]
-    pub call_duration: Span,
+    pub call_duration: Nanos,
 }
 
 /// Requests of one consumer that already wait for a resource and are served before the work.
@@ -67,7 +68,7 @@ pub struct Ahead {
 pub struct WorkEstimate {
     /// Until the last step is done; absent if one cannot be done.
     #[n(0)]
-    pub duration: Option<Span>,
+    pub duration: Option<Nanos>,
     /// When that is, by the cluster's wall clock.
     #[n(1)]
     pub done_at: Option<WallTime>,
@@ -87,7 +88,7 @@ pub struct StepEstimate {
     pub calls: u64,
     /// Until the last of them can be made; where slots are limited, until it has returned. Absent if they cannot be made.
     #[n(1)]
-    pub duration: Option<Span>,
+    pub duration: Option<Nanos>,
     /// The limit that delays them longest, if one does; of a step that cannot be done, the limit that forbids it.
     #[n(2)]
     pub limit: Option<LimitName>,
@@ -99,7 +100,7 @@ pub struct StepEstimate {
     pub impossible: Option<String>,
     /// Until the first can be made; absent if they cannot be made.
     #[n(5)]
-    pub first_call_after: Option<Span>,
+    pub first_call_after: Option<Nanos>,
     /// Waiting requests that are served before it.
     #[n(6)]
     pub waiting_ahead: u64,
@@ -114,7 +115,7 @@ pub struct WorkRejection {
     /// Which step, by its position.
     #[n(0)]
     pub step: u32,
-    /// [`Rejection::ResourceNotFound`], or [`Rejection::Invalid`] with the field as [`super::Acquire`] has it.
+    /// [`CommandError::ResourceNotFound`], or [`CommandError::Invalid`] with the field as [`super::Acquire`] has it.
     #[n(1)]
-    pub rejection: Rejection,
+    pub rejection: CommandError,
 }

@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 
 use super::{
     Budget, CallLabel, CircuitBreaker, Description, Dimension, FeedbackRules, KnownOperations, Label,
-    LimitName, Queueing, ResourceName, Span, TimeZoneName,
+    LimitName, Nanos, Queueing, ResourceName, TimeZoneName,
 };
 
 /// One vendor account that is protected.
@@ -24,10 +24,10 @@ pub struct Resource {
     pub keys: Vec<Label>,
     /// How long after the grant a call may arrive at the vendor; windows count it wherever it may arrive.
     #[n(3)]
-    pub dispatch_tolerance: Span,
+    pub dispatch_tolerance: Nanos,
     /// How long a permit without slots is remembered for refund and settlement.
     #[n(4)]
-    pub settle_within: Span,
+    pub settle_within: Nanos,
     /// For people.
     #[n(5)]
     pub description: Description,
@@ -50,6 +50,26 @@ pub struct Resource {
     /// Which operations there are.
     #[cbor(n(11), default, skip_if = "KnownOperations::is_default")]
     pub known_operations: KnownOperations,
+}
+
+impl Resource {
+    /// A resource with these limits and nothing else: no keys, budgets, circuit breaker or dispatch tolerance.
+    pub fn new(name: ResourceName, limits: Vec<Limit>) -> Resource {
+        Resource {
+            name,
+            limits,
+            keys: Vec::new(),
+            dispatch_tolerance: Nanos::ZERO,
+            settle_within: Nanos::from_secs(60),
+            description: Description::default(),
+            budgets: Vec::new(),
+            queueing: Queueing::default(),
+            circuit_breaker: None,
+            feedback: Box::default(),
+            operation_costs: Vec::new(),
+            known_operations: KnownOperations::default(),
+        }
+    }
 }
 
 /// What a call of an operation costs.
@@ -174,7 +194,7 @@ impl LimitKind {
     }
 
     /// In which [`amount_per_period`](Self::amount_per_period) is granted; of slots there is none.
-    pub(crate) fn period(&self) -> Option<Span> {
+    pub(crate) fn period(&self) -> Option<Nanos> {
         match self {
             LimitKind::TokenBucket(bucket) => Some(bucket.refill_period),
             LimitKind::LeakyBucket(bucket) => Some(bucket.period),
@@ -185,12 +205,12 @@ impl LimitKind {
     }
 
     /// How long it takes until all of [`amount`](Self::amount) is available again; of slots nobody knows.
-    pub(crate) fn turnover(&self) -> Option<Span> {
+    pub(crate) fn turnover(&self) -> Option<Nanos> {
         let LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period }) = self else {
             return self.period();
         };
         let nanos = u128::from(*capacity) * u128::from(refill_period.0);
-        Some(Span(u64::try_from(nanos.div_ceil(u128::from(*refill_amount).max(1))).unwrap_or(u64::MAX)))
+        Some(Nanos(u64::try_from(nanos.div_ceil(u128::from(*refill_amount).max(1))).unwrap_or(u64::MAX)))
     }
 
     /// So many percent of [`amount`](Self::amount), rounded down.
@@ -239,7 +259,7 @@ pub struct TokenBucket {
     pub refill_amount: u64,
     /// The period.
     #[n(2)]
-    pub refill_period: Span,
+    pub refill_period: Nanos,
 }
 
 /// Grants are at least `cost · period / amount` apart.
@@ -250,7 +270,7 @@ pub struct LeakyBucket {
     pub amount: u64,
     /// The period.
     #[n(1)]
-    pub period: Span,
+    pub period: Nanos,
 }
 
 /// At most `amount` in each window.
@@ -261,13 +281,13 @@ pub struct FixedWindow {
     pub amount: u64,
     /// The length; what [`Anchor::nominal_period`] says where windows follow dates.
     #[n(1)]
-    pub period: Span,
+    pub period: Nanos,
     /// Where windows begin.
     #[n(2)]
     pub anchor: Anchor,
     /// How far the cluster's wall clock and the vendor's may be apart; zero for [`Anchor::FirstRequest`].
     #[n(3)]
-    pub max_clock_skew: Span,
+    pub max_clock_skew: Nanos,
 }
 
 /// Where fixed windows begin.
@@ -292,13 +312,13 @@ pub enum Anchor {
 
 impl Anchor {
     /// The `period` of windows that follow the dates of a time zone, and so are not all of one length.
-    pub fn nominal_period(&self) -> Option<Span> {
+    pub fn nominal_period(&self) -> Option<Nanos> {
         const DAY: u64 = 24 * 3600;
         match self {
             Anchor::Epoch | Anchor::FirstRequest => None,
-            Anchor::Midnight(_) => Some(Span::from_secs(DAY)),
-            Anchor::Month(..) => Some(Span::from_secs(30 * DAY)),
-            Anchor::Week(..) => Some(Span::from_secs(7 * DAY)),
+            Anchor::Midnight(_) => Some(Nanos::from_secs(DAY)),
+            Anchor::Month(..) => Some(Nanos::from_secs(30 * DAY)),
+            Anchor::Week(..) => Some(Nanos::from_secs(7 * DAY)),
         }
     }
 }
@@ -311,7 +331,7 @@ pub struct SlidingWindow {
     pub amount: u64,
     /// The length.
     #[n(1)]
-    pub period: Span,
+    pub period: Nanos,
     /// Sub-buckets of the period.
     #[n(2)]
     pub resolution: u32,
@@ -325,22 +345,36 @@ pub struct Concurrency {
     pub slots: u32,
     /// The lease of a request that states none.
     #[n(1)]
-    pub lease_default: Span,
+    pub lease_default: Nanos,
     /// The longest lease.
     #[n(2)]
-    pub lease_max: Span,
+    pub lease_max: Nanos,
     /// How long a slot is kept after its lease ran out, for holders whose clock runs slow.
     #[n(3)]
-    pub grace: Span,
+    pub grace: Nanos,
     /// A held slot counts only once it was held for this long.
     #[n(4)]
-    pub counts_after: Span,
+    pub counts_after: Nanos,
     /// How much longer an expired (not a released) slot is kept, because its call may still run.
     #[n(5)]
-    pub quarantine: Span,
+    pub quarantine: Nanos,
 }
 
 impl Limit {
+    /// An enforced limit with one counter, which counts the cost of all operations.
+    pub fn new(name: LimitName, kind: LimitKind) -> Limit {
+        Limit {
+            name,
+            operations: Vec::new(),
+            dimension: None,
+            scope: Scope::Resource,
+            max_scope_values: 1,
+            shadow: false,
+            kind,
+            renamed_from: None,
+        }
+    }
+
     /// What a call weighs here: one slot, its cost, or its amount of the limit's dimension. 0: the limit does not apply.
     pub fn weight(&self, cost: u64, amounts: &BTreeMap<Dimension, u64>) -> u64 {
         match (&self.kind, &self.dimension) {

@@ -12,7 +12,7 @@ use jiff::{
     tz::{AmbiguousTimestamp, TimeZone},
 };
 
-use super::{OpenHours, Schedule, Span, WallTime};
+use super::{Nanos, OpenHours, Schedule, WallTime};
 
 const MINUTES_PER_DAY: u16 = 24 * 60;
 
@@ -27,13 +27,13 @@ impl Schedule {
     }
 
     /// How long until it opens; zero while it is open.
-    pub fn opens_in(&self, at: WallTime) -> Span {
+    pub fn opens_in(&self, at: WallTime) -> Nanos {
         if self.is_open(at) {
-            return Span::ZERO;
+            return Nanos::ZERO;
         }
         // Without a change in two weeks, the zone skips these hours: check again then.
-        let weeks = Span::from_secs(14 * 24 * 3600);
-        self.next_change(at).map_or(weeks, |opens| Span(opens.0.saturating_sub(at.0).cast_unsigned()))
+        let weeks = Nanos::from_secs(14 * 24 * 3600);
+        self.next_change(at).map_or(weeks, |opens| Nanos(opens.0.saturating_sub(at.0).cast_unsigned()))
     }
 
     /// The first instant after `at` at which it opens, if it is closed then, or closes. `None`: it never does.
@@ -158,7 +158,7 @@ mod tests {
         ] {
             assert_eq!(office.next_change(at(from)), Some(at(change)), "{from}");
         }
-        assert_eq!(office.opens_in(at("2026-03-30T05:59:00Z")), Span::from_secs(60));
+        assert_eq!(office.opens_in(at("2026-03-30T05:59:00Z")), Nanos::from_secs(60));
         assert!(office.opens_in(at("2026-03-30T06:00:00Z")).is_zero());
     }
 

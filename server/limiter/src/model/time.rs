@@ -15,27 +15,27 @@ pub const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// A length of time in nanoseconds: up to 584 years.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
-pub struct Span(#[n(0)] pub u64);
+pub struct Nanos(#[n(0)] pub u64);
 
-impl Span {
+impl Nanos {
     /// No time at all.
-    pub const ZERO: Span = Span(0);
+    pub const ZERO: Nanos = Nanos(0);
     /// More than anything lasts.
-    pub const MAX: Span = Span(u64::MAX);
+    pub const MAX: Nanos = Nanos(u64::MAX);
 
     /// So many milliseconds.
-    pub const fn from_millis(millis: u64) -> Span {
-        Span(millis.saturating_mul(NANOS_PER_MILLI))
+    pub const fn from_millis(millis: u64) -> Nanos {
+        Nanos(millis.saturating_mul(NANOS_PER_MILLI))
     }
 
     /// So many seconds.
-    pub const fn from_secs(secs: u64) -> Span {
-        Span(secs.saturating_mul(NANOS_PER_SECOND))
+    pub const fn from_secs(secs: u64) -> Nanos {
+        Nanos(secs.saturating_mul(NANOS_PER_SECOND))
     }
 
     /// What is left of it after `other`; zero if that is longer.
-    pub const fn saturating_sub(self, other: Span) -> Span {
-        Span(self.0.saturating_sub(other.0))
+    pub const fn saturating_sub(self, other: Nanos) -> Nanos {
+        Nanos(self.0.saturating_sub(other.0))
     }
 
     /// Its nanoseconds.
@@ -50,7 +50,7 @@ impl Span {
 }
 
 /// In the largest unit that divides it: `90 s`, `1500 ms`, `24 h`, `400 days`.
-impl fmt::Display for Span {
+impl fmt::Display for Nanos {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const HOUR: u64 = 3600 * NANOS_PER_SECOND;
         let units = [
@@ -69,10 +69,10 @@ impl fmt::Display for Span {
     }
 }
 
-impl Add for Span {
-    type Output = Span;
-    fn add(self, other: Span) -> Span {
-        Span(self.0.saturating_add(other.0))
+impl Add for Nanos {
+    type Output = Nanos;
+    fn add(self, other: Nanos) -> Nanos {
+        Nanos(self.0.saturating_add(other.0))
     }
 }
 
@@ -84,21 +84,21 @@ pub struct ClusterTime(#[n(0)] pub u64);
 
 impl ClusterTime {
     /// How long after `earlier` this is; zero if it is before.
-    pub fn since(self, earlier: ClusterTime) -> Span {
-        Span(self.0.saturating_sub(earlier.0))
+    pub fn since(self, earlier: ClusterTime) -> Nanos {
+        Nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-impl Add<Span> for ClusterTime {
+impl Add<Nanos> for ClusterTime {
     type Output = ClusterTime;
-    fn add(self, span: Span) -> ClusterTime {
+    fn add(self, span: Nanos) -> ClusterTime {
         ClusterTime(self.0.saturating_add(span.0))
     }
 }
 
-impl Sub<Span> for ClusterTime {
+impl Sub<Nanos> for ClusterTime {
     type Output = ClusterTime;
-    fn sub(self, span: Span) -> ClusterTime {
+    fn sub(self, span: Nanos) -> ClusterTime {
         ClusterTime(self.0.saturating_sub(span.0))
     }
 }
@@ -123,7 +123,7 @@ pub struct Stamp {
 
 impl Stamp {
     /// The moment `span` later, on both scales.
-    pub fn after(self, span: Span) -> Stamp {
+    pub fn after(self, span: Nanos) -> Stamp {
         let wall_ns = self.wall.0.saturating_add_unsigned(span.0);
         Stamp { cluster: self.cluster + span, wall: WallTime(wall_ns) }
     }

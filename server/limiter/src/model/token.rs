@@ -22,7 +22,7 @@ pub struct Token {
     pub name: TokenName,
     /// What its bearer shows.
     #[n(1)]
-    pub proof: Proof,
+    pub proof: Credential,
     /// What it allows.
     #[n(2)]
     pub permissions: Permissions,
@@ -42,7 +42,7 @@ pub struct Token {
 
 /// What the bearer of a token shows.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum Proof {
+pub enum Credential {
     /// A secret of which only the hash is known.
     #[n(0)]
     Secret(#[n(0)] SecretHash),

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::{BudgetName, Label, LimitName, PaceStatus, PermitId, Span, StoredResource};
+use super::{BudgetName, Label, LimitName, Nanos, PaceStatus, PermitId, StoredResource};
 
 /// The live figures of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -42,7 +42,7 @@ pub struct BudgetFigures {
     pub open: bool,
     /// When that changes; absent if never.
     #[n(2)]
-    pub changes_in: Option<Span>,
+    pub changes_in: Option<Nanos>,
     /// What it has of each counter of the limits that it has a share of.
     #[n(3)]
     pub uses: Vec<BudgetUse>,
@@ -85,7 +85,7 @@ pub struct ConsumerFigures {
     pub waiting: [u64; 3],
     /// How long the oldest of them has waited.
     #[n(3)]
-    pub oldest_wait: Option<Span>,
+    pub oldest_wait: Option<Nanos>,
     /// What it uses of each limit of which it uses anything, in the resource's order.
     #[n(4)]
     pub uses: Vec<ConsumerUse>,
@@ -133,14 +133,14 @@ pub struct CounterFigures {
     pub available: i64,
     /// Until it is as good as fresh, if nothing is acquired.
     #[n(4)]
-    pub full_in: Span,
+    pub full_in: Nanos,
     /// The part of the use that others than the fleet caused, as the vendor reported, since the current period of such use
     /// began.
     #[cbor(n(5), default)]
     pub used_by_others: u64,
     /// How much longer nothing of it is granted, because the vendor blocks it.
     #[cbor(n(6), default)]
-    pub held_for: Span,
+    pub held_for: Nanos,
     /// The ramp that follows.
     #[n(7)]
     pub pace: Option<PaceStatus>,
@@ -175,8 +175,8 @@ pub struct HeldSlot {
     pub operation: Label,
     /// Since when.
     #[n(8)]
-    pub held_for: Span,
+    pub held_for: Nanos,
     /// What is left; zero in grace or quarantine.
     #[n(9)]
-    pub lease_left: Span,
+    pub lease_left: Nanos,
 }

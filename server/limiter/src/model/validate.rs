@@ -5,24 +5,24 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use super::{
-    Anchor, Concurrency, FixedWindow, LeakyBucket, Limit, LimitKind, MAX_AMOUNT, OperationCost, Resource,
-    Scope, SlidingWindow, Span, TokenBucket, Violation,
+    Anchor, Concurrency, FixedWindow, LeakyBucket, Limit, LimitKind, MAX_AMOUNT, Nanos, OperationCost,
+    Resource, Scope, SlidingWindow, TokenBucket, Violation,
 };
 
-const HOUR: Span = Span::from_secs(3600);
-const DAY: Span = Span::from_secs(24 * 3600);
+const HOUR: Nanos = Nanos::from_secs(3600);
+const DAY: Nanos = Nanos::from_secs(24 * 3600);
 
 /// The shortest period: below it, the network's jitter is all there is.
-const PERIOD_MIN: Span = Span::from_millis(1);
+const PERIOD_MIN: Nanos = Nanos::from_millis(1);
 
 /// The longest period: more than a year, so that yearly quotas fit.
-const PERIOD_MAX: Span = Span::from_secs(400 * 24 * 3600);
+const PERIOD_MAX: Nanos = Nanos::from_secs(400 * 24 * 3600);
 
 /// The longest lease: a crashed holder of a longer one would block its slot for days.
-pub const LEASE_MAX: Span = DAY;
+pub const LEASE_MAX: Nanos = DAY;
 
 /// The shortest lease: shorter ones would expire on the way.
-pub const LEASE_MIN: Span = Span::from_millis(1);
+pub const LEASE_MIN: Nanos = Nanos::from_millis(1);
 
 impl Resource {
     /// Limits of a resource. Each request is checked against all of them.
@@ -90,8 +90,8 @@ impl Resource {
     }
 
     fn check_spans(&self, check: &mut Check) {
-        check.range("dispatch_tolerance", "", self.dispatch_tolerance, Span::ZERO, HOUR);
-        check.range("settle_within", "", self.settle_within, Span::ZERO, HOUR);
+        check.range("dispatch_tolerance", "", self.dispatch_tolerance, Nanos::ZERO, HOUR);
+        check.range("settle_within", "", self.settle_within, Nanos::ZERO, HOUR);
         // With a skew of at most a quarter of the period, a call can then arrive in two windows at most: windows keep figures
         // for no more.
         let shortest = self.limits.iter().filter_map(|limit| limit.window_period()).min();
@@ -116,7 +116,7 @@ impl Limit {
     /// The greatest `max_scope_values`.
     pub const MAX_SCOPE_VALUES: u32 = 1_000_000;
 
-    fn window_period(&self) -> Option<Span> {
+    fn window_period(&self) -> Option<Nanos> {
         match &self.kind {
             LimitKind::FixedWindow(window) => Some(window.period),
             LimitKind::SlidingWindow(window) => Some(window.period),
@@ -197,8 +197,8 @@ impl FixedWindow {
                 path,
                 "max_clock_skew",
                 self.max_clock_skew,
-                Span::ZERO,
-                Span(self.period.0 / 4),
+                Nanos::ZERO,
+                Nanos(self.period.0 / 4),
             ),
         }
     }
@@ -223,9 +223,9 @@ impl Concurrency {
             LEASE_MIN,
             self.lease_max.max(LEASE_MIN),
         );
-        check.range(path, "grace", self.grace, Span::ZERO, HOUR);
-        check.range(path, "counts_after", self.counts_after, Span::ZERO, DAY);
-        check.range(path, "quarantine", self.quarantine, Span::ZERO, DAY);
+        check.range(path, "grace", self.grace, Nanos::ZERO, HOUR);
+        check.range(path, "counts_after", self.counts_after, Nanos::ZERO, DAY);
+        check.range(path, "quarantine", self.quarantine, Nanos::ZERO, DAY);
     }
 }
 
@@ -279,34 +279,19 @@ fn at(path: &str, field: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Description, KnownOperations, LimitName, Queueing, ResourceName};
+    use crate::model::{LimitName, ResourceName};
 
     #[test]
     fn everything_wrong_is_listed_at_once() {
-        let bucket = TokenBucket { capacity: 0, refill_amount: MAX_AMOUNT + 1, refill_period: Span(1) };
+        let bucket = TokenBucket { capacity: 0, refill_amount: MAX_AMOUNT + 1, refill_period: Nanos(1) };
         let limit = Limit {
-            name: LimitName::new("burst").unwrap(),
-            operations: vec![],
-            dimension: None,
             scope: Scope::Key,
-            max_scope_values: 1,
-            shadow: false,
-            renamed_from: None,
-            kind: LimitKind::TokenBucket(bucket),
+            ..Limit::new(LimitName::new("burst").unwrap(), LimitKind::TokenBucket(bucket))
         };
         let resource = Resource {
-            name: ResourceName::new("acme").unwrap(),
-            limits: vec![limit],
-            keys: vec![],
-            dispatch_tolerance: HOUR + Span(1),
-            settle_within: Span::ZERO,
-            description: Description::default(),
-            budgets: vec![],
-            queueing: Queueing::default(),
-            circuit_breaker: None,
-            feedback: Box::default(),
-            operation_costs: Vec::new(),
-            known_operations: KnownOperations::default(),
+            dispatch_tolerance: HOUR + Nanos(1),
+            settle_within: Nanos::ZERO,
+            ..Resource::new(ResourceName::new("acme").unwrap(), vec![limit])
         };
         let fields: Vec<_> =
             resource.validate().unwrap_err().into_iter().map(|violation| violation.field).collect();

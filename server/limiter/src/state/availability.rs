@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 
 use super::StaticDefault;
 use crate::model::{
-    ClusterTime, DenialReason, KeyState, KeyStatus, Label, Pause, Resource, Span, StoredResource,
+    ClusterTime, DenialReason, KeyState, KeyStatus, Label, Nanos, Pause, Resource, StoredResource,
 };
 
 /// Pauses, and keys that are not active. An expired pause stays until the next operator command, and has no effect.
@@ -49,7 +49,7 @@ pub(crate) enum Gate {
     /// Now.
     Open,
     /// Not for as long as `opens_in`; `None`: not before an operator changes it.
-    Shut { reason: DenialReason, opens_in: Option<Span> },
+    Shut { reason: DenialReason, opens_in: Option<Nanos> },
 }
 
 impl Gate {

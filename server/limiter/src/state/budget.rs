@@ -6,10 +6,10 @@ use minicbor::{Decode, Encode};
 
 use super::{Counters, Scoped, StaticDefault};
 use crate::{
-    counter::{Covered, Debit, RateCounter, Slots, Terms},
+    counter::{CounterParams, Covered, Debit, RateCounter, Slots},
     model::{
-        Budget, BudgetName, BudgetShare, ClusterTime, Label, Limit, LimitKind, PermitId, Resource, Scope,
-        Span, Stamp,
+        Budget, BudgetName, BudgetShare, ClusterTime, Label, Limit, LimitKind, Nanos, PermitId, Resource,
+        Scope, Stamp,
     },
 };
 
@@ -167,7 +167,7 @@ impl Share {
 /// The limit that is divided into shares.
 pub(crate) struct Whole<'a> {
     pub limit: &'a Limit,
-    pub dispatch_tolerance: Span,
+    pub dispatch_tolerance: Nanos,
     /// The limit's own counters, which those of its shares follow.
     pub counters: &'a Counters,
 }
@@ -184,7 +184,7 @@ impl Whole<'_> {
 
     /// Like the limit's own counters, those of a limit of the whole resource exist from the beginning.
     fn fresh(&self, kind: &LimitKind, now: Stamp) -> Scoped<RateCounter> {
-        let terms = Terms { kind, dispatch_tolerance: self.dispatch_tolerance };
+        let terms = CounterParams { kind, dispatch_tolerance: self.dispatch_tolerance };
         let whole = self.limit.scope == Scope::Resource;
         Scoped::with(whole.then(|| RateCounter::fresh(terms, now)))
     }
@@ -198,8 +198,8 @@ impl Whole<'_> {
         new: &LimitKind,
         now: Stamp,
     ) -> Scoped<RateCounter, K> {
-        let old = Terms { kind: old, dispatch_tolerance: self.dispatch_tolerance };
-        let new = Terms { kind: new, dispatch_tolerance: to.dispatch_tolerance };
+        let old = CounterParams { kind: old, dispatch_tolerance: self.dispatch_tolerance };
+        let new = CounterParams { kind: new, dispatch_tolerance: to.dispatch_tolerance };
         if old.kind == new.kind && old.dispatch_tolerance == new.dispatch_tolerance {
             return counters.clone();
         }

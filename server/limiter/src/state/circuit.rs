@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 
 use super::tally::Tally;
-use crate::model::{CallOutcome, CircuitBreaker, CircuitState, CircuitStatus, ClusterTime, PermitId, Span};
+use crate::model::{CallOutcome, CircuitBreaker, CircuitState, CircuitStatus, ClusterTime, Nanos, PermitId};
 
 /// Probes that have timed out and are remembered because their outcome may still be reported.
 const PROBES_REMEMBERED: usize = 1_000;
@@ -74,8 +74,8 @@ impl Circuit {
     }
 
     /// How long until a permit can be granted; exact if no probe is reported before.
-    pub(crate) fn wait(&self, breaker: &CircuitBreaker, now: ClusterTime) -> Span {
-        let Some(opened) = self.in_force(breaker, now) else { return Span::ZERO };
+    pub(crate) fn wait(&self, breaker: &CircuitBreaker, now: ClusterTime) -> Nanos {
+        let Some(opened) = self.in_force(breaker, now) else { return Nanos::ZERO };
         if now < opened.until {
             return opened.until.since(now);
         }
@@ -84,7 +84,7 @@ impl Circuit {
         let surplus = ends.len().checked_sub(breaker.probes as usize);
         ends.sort_unstable();
         let first = surplus.and_then(|surplus| ends.get(surplus));
-        first.map_or(Span::ZERO, |end| opened.closes_at(breaker).min(**end).since(now))
+        first.map_or(Nanos::ZERO, |end| opened.closes_at(breaker).min(**end).since(now))
     }
 
     /// Whether a permit that is granted now is a probe, or the first one after the circuit has closed because no probe has
@@ -274,7 +274,7 @@ impl Opened {
     fn at(now: ClusterTime, times: u32, breaker: &CircuitBreaker, opening: Option<Opening>) -> Opened {
         let doublings = times.saturating_sub(1).min(u64::BITS - 1);
         let length = breaker.open_for.0.saturating_mul(1 << doublings);
-        let until = now + Span(length).min(breaker.max_open_for);
+        let until = now + Nanos(length).min(breaker.max_open_for);
         Opened { until, times, probes: BTreeMap::new(), succeeded: 0, opening }
     }
 
@@ -316,13 +316,13 @@ mod tests {
     #[test]
     fn it_closes_no_sooner_than_a_probe_that_hangs_times_out() {
         let breaker =
-            CircuitBreaker { max_open_for: Span(3), probe_timeout: Span(10), ..CircuitBreaker::default() };
+            CircuitBreaker { max_open_for: Nanos(3), probe_timeout: Nanos(10), ..CircuitBreaker::default() };
         let opened = Opened::at(ClusterTime(5), 1, &breaker, None);
         assert_eq!((opened.until, opened.closes_at(&breaker)), (ClusterTime(8), ClusterTime(18)));
         let mut circuit = Circuit { opened: Some(opened), ..Circuit::default() };
         circuit.granted(PermitId(7), None, &breaker, ClusterTime(17));
-        assert_eq!(circuit.wait(&breaker, ClusterTime(17)), Span(1));
-        assert_eq!(circuit.wait(&breaker, ClusterTime(18)), Span::ZERO);
+        assert_eq!(circuit.wait(&breaker, ClusterTime(17)), Nanos(1));
+        assert_eq!(circuit.wait(&breaker, ClusterTime(18)), Nanos::ZERO);
         assert_eq!(circuit.status(&breaker, ClusterTime(18)), None);
         let closed = circuit.granted(PermitId(8), None, &breaker, ClusterTime(18));
         assert_eq!(closed.map(|closed| closed.state), Some(CircuitState::Closed));

@@ -8,8 +8,8 @@ use super::{
     pace::{MICROS, Pace, Throughput},
 };
 use crate::model::{
-    ClusterTime, DenialReason, FeedbackRules, Label, Limit, LimitKind, NANOS_PER_SECOND, PaceCause, PermitId,
-    Resource, Scope, Span,
+    ClusterTime, DenialReason, FeedbackRules, Label, Limit, LimitKind, NANOS_PER_SECOND, Nanos, PaceCause,
+    PermitId, Resource, Scope,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -31,12 +31,12 @@ pub(super) struct Condition {
 
 /// A refusal that is reported without its permit has no place in the order of grants. It counts if the last one that counted
 /// is at least this long ago.
-const UNORDERED_REFUSALS_APART: Span = Span::from_secs(1);
+const UNORDERED_REFUSALS_APART: Nanos = Nanos::from_secs(1);
 
 /// Why a key cannot be used now, and for how long.
 pub(crate) struct Obstruction {
     pub reason: DenialReason,
-    pub opens_in: Span,
+    pub opens_in: Nanos,
 }
 
 impl Condition {
@@ -122,7 +122,7 @@ impl Condition {
         let from = (rate / 2).max(share(full, rules.pace_floor_percent)).min(paced.unwrap_or(full));
         let recovery = u128::from(rules.pace_recovery.0) * u128::from(full - from) / u128::from(full);
         // At most `pace_recovery`, which fits.
-        let lowered = Pace::rising(now, from, full, Span(recovery as u64)).because(PaceCause::Refusals);
+        let lowered = Pace::rising(now, from, full, Nanos(recovery as u64)).because(PaceCause::Refusals);
         self.pace = Some(match pace {
             Some(pace) => lowered.replacing(&pace, now),
             None => lowered,
@@ -178,7 +178,7 @@ pub(crate) fn rate(kind: &LimitKind) -> Option<u64> {
 }
 
 /// In millionths; at least one, at most what fits.
-fn per_second(amount: u64, period: Span) -> u64 {
+fn per_second(amount: u64, period: Nanos) -> u64 {
     let scaled = u128::from(amount) * u128::from(MICROS) * u128::from(NANOS_PER_SECOND);
     let rate = scaled / u128::from(period.0.max(1));
     u64::try_from(rate).unwrap_or(u64::MAX).max(1)

@@ -10,11 +10,11 @@ use super::{
     condition::{Condition, Obstruction, Rates},
 };
 use crate::{
+    log_version::LogVersion,
     model::{
         CallOutcome, CircuitChange, CircuitState, ClusterTime, Label, PaceCause, PermitId, Resource,
         ResourceName, Scope, VendorCondition,
     },
-    rules::Rules,
 };
 
 /// The health of a resource and its keys. A key without an entry is healthy.
@@ -117,7 +117,7 @@ impl Conditions {
         key: &Label,
         cost: u64,
         (permit, lease_end): (PermitId, Option<ClusterTime>),
-        (rules, now): (Rules, ClusterTime),
+        (rules, now): (LogVersion, ClusterTime),
     ) -> Option<CircuitChange> {
         let whole = Label::default();
         let mut change = None;

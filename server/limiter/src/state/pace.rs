@@ -17,8 +17,8 @@
 use minicbor::{Decode, Encode};
 
 use crate::{
-    model::{ClusterTime, NANOS_PER_SECOND, PaceCause, PaceStatus, Span},
-    rules::Rules,
+    log_version::LogVersion,
+    model::{ClusterTime, NANOS_PER_SECOND, Nanos, PaceCause, PaceStatus},
 };
 
 /// Millionths.
@@ -34,7 +34,7 @@ pub(crate) struct Pace {
     full: u64,
     /// How long it takes to rise from the one to the other.
     #[n(3)]
-    duration: Span,
+    duration: Nanos,
     /// What was granted, and what was allowed but expired unused.
     #[n(4)]
     spent: u128,
@@ -45,7 +45,7 @@ pub(crate) struct Pace {
 
 impl Pace {
     /// Begins at `began`, which may lie in the future.
-    pub(crate) fn rising(began: ClusterTime, from: u64, full: u64, duration: Span) -> Pace {
+    pub(crate) fn rising(began: ClusterTime, from: u64, full: u64, duration: Nanos) -> Pace {
         Pace { began, from: from.min(full), full, duration, spent: 0, cause: None }
     }
 
@@ -57,7 +57,7 @@ impl Pace {
     /// granted beyond the rate is paid back meanwhile, as far as the time suffices.
     pub(crate) fn postpone(&mut self, until: ClusterTime, now: ClusterTime) {
         if self.began < until {
-            let duration = Span(self.duration.0 - self.elapsed(now));
+            let duration = Nanos(self.duration.0 - self.elapsed(now));
             let spent = self.debt(until);
             let cause = self.cause;
             *self = Pace { spent, cause, ..Pace::rising(until, self.rate(now), self.full, duration) };
@@ -96,10 +96,10 @@ impl Pace {
     }
 
     /// How long until the next request can be granted, exactly.
-    pub(crate) fn wait(&self, now: ClusterTime) -> Span {
+    pub(crate) fn wait(&self, now: ClusterTime) -> Nanos {
         let is_allowed = |at: ClusterTime| self.is_over(at) || self.allowed(at) >= self.spent;
         if is_allowed(now) {
-            return Span::ZERO;
+            return Nanos::ZERO;
         }
         // Once allowed, it stays so: a binary search finds the first such moment, which lies no later than the end.
         let (mut before, mut by) = (now.0, self.ends_at().0);
@@ -172,9 +172,9 @@ pub(crate) struct Throughput {
 impl Throughput {
     const SECONDS: u64 = 10;
 
-    pub(crate) fn count(&mut self, cost: u64, (rules, now): (Rules, ClusterTime)) {
+    pub(crate) fn count(&mut self, cost: u64, (rules, now): (LogVersion, ClusterTime)) {
         *self = self.at(now);
-        if rules >= Rules::YOUNG_LOADS_ARE_MEASURED && self.granted == 0 && self.before == 0 {
+        if rules >= LogVersion::YOUNG_LOADS_ARE_MEASURED && self.granted == 0 && self.before == 0 {
             self.began = Some(now);
         }
         self.granted = self.granted.saturating_add(cost);
@@ -202,7 +202,7 @@ impl Throughput {
         let (this, seconds) = (self.at(now), self.rate(now));
         let Some(began) = this.began else { return seconds };
         let before = ClusterTime(this.number.saturating_sub(1) * Self::SECONDS * NANOS_PER_SECOND);
-        let lasts = now.since(began.max(before)).max(Span::from_secs(1));
+        let lasts = now.since(began.max(before)).max(Nanos::from_secs(1));
         let granted = u128::from(this.granted) + u128::from(this.before);
         let rate = granted * u128::from(MICROS) * u128::from(NANOS_PER_SECOND) / u128::from(lasts.0);
         seconds.max(u64::try_from(rate).unwrap_or(u64::MAX))
@@ -237,13 +237,13 @@ mod tests {
         ) {
             let began = ClusterTime(7);
             let from = (full * percent / 100).max(1);
-            let mut pace = Pace::rising(began, from, full, Span(duration));
+            let mut pace = Pace::rising(began, from, full, Nanos(duration));
             let (mut now, mut granted, mut last) = (began, 0u128, 0u128);
             for (after, cost) in calls {
-                now = now + Span(after);
+                now = now + Nanos(after);
                 let wait = pace.wait(now);
                 if !wait.is_zero() {
-                    prop_assert!(!pace.wait(now + Span(wait.0 - 1)).is_zero(), "too late");
+                    prop_assert!(!pace.wait(now + Nanos(wait.0 - 1)).is_zero(), "too late");
                     now = now + wait;
                 }
                 prop_assert!(pace.wait(now).is_zero());
@@ -265,10 +265,10 @@ mod tests {
         fn the_extremes_do_not_overflow(
             from: u64, full: u64, duration: u64, spent in 0u64..u64::MAX, at: u64, until: u64,
         ) {
-            let mut pace = Pace::rising(ClusterTime(at / 2), from, full, Span(duration));
+            let mut pace = Pace::rising(ClusterTime(at / 2), from, full, Nanos(duration));
             pace.spend(spent, ClusterTime(at));
             let wait = pace.wait(ClusterTime(at));
-            prop_assert!(ClusterTime(at) + wait <= ClusterTime(at).max(ClusterTime(at / 2) + Span(duration)));
+            prop_assert!(ClusterTime(at) + wait <= ClusterTime(at).max(ClusterTime(at / 2) + Nanos(duration)));
             pace.postpone(ClusterTime(until), ClusterTime(at));
             prop_assert!(pace.rate(ClusterTime(at)) <= full);
         }
@@ -276,8 +276,8 @@ mod tests {
 
     #[test]
     fn a_pace_from_before_its_cause_was_kept_is_read() {
-        let pace = Pace::rising(ClusterTime(7), 1, 2, Span(3));
-        let before = minicbor::to_vec((ClusterTime(7), 1u64, 2u64, Span(3), 0u128)).unwrap();
+        let pace = Pace::rising(ClusterTime(7), 1, 2, Nanos(3));
+        let before = minicbor::to_vec((ClusterTime(7), 1u64, 2u64, Nanos(3), 0u128)).unwrap();
         assert_eq!(minicbor::decode::<Pace>(&before).unwrap(), pace);
         let known = pace.because(PaceCause::Outage);
         assert_eq!(minicbor::decode::<Pace>(&minicbor::to_vec(&known).unwrap()).unwrap(), known);
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn what_was_not_used_is_kept_for_a_second() {
-        let mut pace = Pace::rising(ClusterTime(0), 10 * MICROS, 10 * MICROS, Span::from_secs(100));
+        let mut pace = Pace::rising(ClusterTime(0), 10 * MICROS, 10 * MICROS, Nanos::from_secs(100));
         let now = ClusterTime(50 * NANOS_PER_SECOND);
         let mut granted = 0;
         while pace.wait(now).is_zero() {

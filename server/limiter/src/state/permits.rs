@@ -9,8 +9,8 @@ use super::{BudgetDebit, ByToken, CowMap, LimitId, Pool, ShareHold, Shared};
 use crate::{
     counter::Debit,
     model::{
-        COALESCED_GRACE, ClusterTime, CoalesceKey, Dimension, Label, PermitId, RequestId, ResourceName, Span,
-        TokenId,
+        COALESCED_GRACE, ClusterTime, CoalesceKey, Dimension, Label, Nanos, PermitId, RequestId,
+        ResourceName, TokenId,
     },
 };
 
@@ -87,7 +87,7 @@ pub(crate) struct Hold {
     pub index: u32,
     /// How long after the end of the lease the slot is kept: grace and quarantine.
     #[n(3)]
-    pub kept_for: Span,
+    pub kept_for: Nanos,
     /// Its place in the share of the holder's budget, if that has one.
     #[n(4)]
     pub share: Option<ShareHold>,
@@ -97,7 +97,7 @@ impl Permit {
     /// When the last of its slots is reclaimed, and another request may make its coalesced call, unless it is released or
     /// renewed.
     pub(crate) fn reclaimed_at(&self) -> ClusterTime {
-        let without_slots = if self.coalesce_key.is_some() { COALESCED_GRACE } else { Span::ZERO };
+        let without_slots = if self.coalesce_key.is_some() { COALESCED_GRACE } else { Nanos::ZERO };
         self.ends_at + self.holds.iter().map(|hold| hold.kept_for).max().unwrap_or(without_slots)
     }
 }

@@ -5,8 +5,8 @@ use minicbor::{Decode, Encode};
 
 use super::{CowMap, Gate, Rates, SmallMap, StaticDefault, condition::Condition};
 use crate::{
-    model::{CallScope, CallShapes, ClusterTime, DenialReason, Label, Pause, PermitId, RefusedCalls, Span},
-    rules::Rules,
+    log_version::LogVersion,
+    model::{CallScope, CallShapes, ClusterTime, DenialReason, Label, Nanos, Pause, PermitId, RefusedCalls},
 };
 
 /// The most scopes that a resource remembers at a time.
@@ -16,8 +16,8 @@ const SCOPES_MAX: usize = 1_000;
 const DESCRIBED_MAX: usize = 32;
 
 /// How long calls wait after a refusal that does not say so. It doubles with each further one, up to the longest.
-const SHORTEST_WAIT: Span = Span::from_secs(1);
-const LONGEST_WAIT: Span = Span::from_secs(64);
+const SHORTEST_WAIT: Nanos = Nanos::from_secs(1);
+const LONGEST_WAIT: Nanos = Nanos::from_secs(64);
 
 /// What was refused, by scope. Each scope is narrower than a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -51,7 +51,7 @@ struct RefusedScope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RefusalWait {
     /// For as long as the vendor says.
-    Said(Span),
+    Said(Nanos),
     /// The vendor does not say.
     Unsaid,
     /// The limit that the vendor named is held already.
@@ -142,8 +142,8 @@ impl RefusedScopes {
         &mut self,
         call: &CallScope,
         cost: u64,
-        recovery: Span,
-        (rules, now): (Rules, ClusterTime),
+        recovery: Nanos,
+        (rules, now): (LogVersion, ClusterTime),
     ) {
         for calls in self.of_call(call) {
             let Some(refused) = self.by_scope.get_mut(&calls) else { continue };
@@ -258,7 +258,7 @@ impl RefusedScope {
     }
 
     /// Whether none of it matters any more: the next refusal would be the first again.
-    fn is_over(&self, recovery: Span, now: ClusterTime) -> bool {
+    fn is_over(&self, recovery: Nanos, now: ClusterTime) -> bool {
         let Condition { pace, refused, .. } = &self.condition;
         self.until <= now
             && pace.as_ref().is_none_or(|pace| pace.is_over(now))
@@ -266,9 +266,9 @@ impl RefusedScope {
     }
 }
 
-fn backoff(in_row: u32) -> Span {
+fn backoff(in_row: u32) -> Nanos {
     let doubled = 1u64.checked_shl(in_row.saturating_sub(1)).unwrap_or(u64::MAX);
-    Span(SHORTEST_WAIT.0.saturating_mul(doubled)).min(LONGEST_WAIT)
+    Nanos(SHORTEST_WAIT.0.saturating_mul(doubled)).min(LONGEST_WAIT)
 }
 
 #[cfg(test)]
@@ -285,7 +285,7 @@ mod tests {
             let rates = Rates { rules: &rules, by_limits: None };
             scopes.refused(&calls, rates, (None, wait, &Label::default()), (PermitId(1), now))
         };
-        let (start, second) = (ClusterTime::default(), Span::from_secs(1));
+        let (start, second) = (ClusterTime::default(), Nanos::from_secs(1));
         let waits = [RefusalWait::Said(second), RefusalWait::Unsaid];
         assert!((0..SCOPES_MAX).all(|mailbox| refuse(mailbox, waits[mailbox % 2], start)));
         assert!(!refuse(SCOPES_MAX, waits[0], start));

@@ -6,11 +6,11 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 use smallvec::SmallVec;
 
 use super::{ByToken, CowMap, hash_index::HashIndex};
-use crate::model::{Acquire, ClusterTime, Label, PermitId, RequestId, Slot, Span};
+use crate::model::{Acquire, ClusterTime, Label, Nanos, PermitId, RequestId, Slot};
 
 /// How long a granted request id is remembered at least, unless [`MAX_REQUEST_IDS`] newer ones evict it. The public API
 /// states it.
-pub(crate) const RETENTION: Span = Span::from_secs(10 * 60);
+pub(crate) const RETENTION: Nanos = Nanos::from_secs(10 * 60);
 
 /// The most ids remembered, so that memory is bounded whatever the rate: about 270 MB. The public API states it.
 pub(crate) const MAX_REQUEST_IDS: usize = 1_000_000;
@@ -33,7 +33,7 @@ pub(crate) struct Remembered {
     #[cbor(n(4), with = "crate::model::inline")]
     pub slots: SmallVec<[Slot; 1]>,
     #[n(5)]
-    pub use_within: Option<Span>,
+    pub use_within: Option<Nanos>,
     /// The permit was released or has expired since.
     #[n(6)]
     pub ended: bool,
@@ -283,7 +283,7 @@ mod tests {
             consumer: label("sync"),
             key: label("blue"),
             priority: Priority::High,
-            lease: Some(Span::from_secs(5)),
+            lease: Some(Nanos::from_secs(5)),
             request_id: Some(id(1)),
             ..Acquire::new(ResourceName::new("acme").unwrap())
         };

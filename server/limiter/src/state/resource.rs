@@ -8,12 +8,12 @@ use super::{
     ReleasedCalls, Scoped, Share, ShareId, Shared, VendorReported, Whole, condition::Obstruction,
 };
 use crate::{
-    counter::{RateCounter, Slots, Terms},
+    counter::{CounterParams, RateCounter, Slots},
+    log_version::LogVersion,
     model::{
-        ClusterTime, Label, Limit, LimitKind, PermitId, Resource, Scope, Span, Stamp, StoredResource,
+        ClusterTime, Label, Limit, LimitKind, Nanos, PermitId, Resource, Scope, Stamp, StoredResource,
         TightenedLimit, TokenId, VendorStatus,
     },
-    rules::Rules,
 };
 
 /// Resources at a time: what every node can hold in memory with counters for each. The public API states it.
@@ -149,10 +149,10 @@ impl ResourceState {
         definition: Resource,
         generation: u64,
         permits: &Permits,
-        (rules, now): (Rules, Stamp),
+        (rules, now): (LogVersion, Stamp),
     ) {
         let (old, mut in_force) = (Shared::new(self.defined().clone()), definition.clone());
-        let predecessors = match rules >= Rules::RENAMED_LIMITS_KEEP_THEIR_STATE {
+        let predecessors = match rules >= LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE {
             true => old.predecessors(&definition),
             false => old.namesakes(&definition),
         };
@@ -167,7 +167,8 @@ impl ResourceState {
         self.as_defined = (in_force != definition).then(|| Shared::new(definition));
         let tolerance = self.definition.dispatch_tolerance;
         self.put_in_force(in_force, &predecessors, now);
-        if rules >= Rules::OLD_TOLERANCE_COUNTS && !crate::seeded_bug!("lower-tolerance-counts-for-all") {
+        if rules >= LogVersion::OLD_TOLERANCE_COUNTS && !crate::seeded_bug!("lower-tolerance-counts-for-all")
+        {
             self.count_longer(tolerance.saturating_sub(self.definition.dispatch_tolerance));
         }
         self.generation = generation;
@@ -216,7 +217,7 @@ impl ResourceState {
     }
 
     /// The dispatch tolerance was lowered by `late`: what was granted before may arrive later than the new one says.
-    fn count_longer(&mut self, late: Span) {
+    fn count_longer(&mut self, late: Nanos) {
         if late.is_zero() {
             return;
         }
@@ -306,7 +307,7 @@ impl ResourceState {
         }
     }
 
-    pub(crate) fn terms(&self, limit: usize) -> Terms<'_> {
+    pub(crate) fn terms(&self, limit: usize) -> CounterParams<'_> {
         terms_of(&self.definition, &self.definition.limits[limit])
     }
 
@@ -412,11 +413,11 @@ fn whole_of<'a>(resource: &Resource, limit: &'a Limit, counters: &'a Counters) -
     Whole { limit, dispatch_tolerance: resource.dispatch_tolerance, counters }
 }
 
-pub(crate) fn terms_of<'a>(resource: &Resource, limit: &'a Limit) -> Terms<'a> {
-    Terms { kind: &limit.kind, dispatch_tolerance: resource.dispatch_tolerance }
+pub(crate) fn terms_of<'a>(resource: &Resource, limit: &'a Limit) -> CounterParams<'a> {
+    CounterParams { kind: &limit.kind, dispatch_tolerance: resource.dispatch_tolerance }
 }
 
-fn carry(counters: &Counters, old: Terms, new: Terms, now: Stamp) -> Counters {
+fn carry(counters: &Counters, old: CounterParams, new: CounterParams, now: Stamp) -> Counters {
     if old.kind == new.kind && old.dispatch_tolerance == new.dispatch_tolerance {
         return counters.clone();
     }
@@ -438,23 +439,10 @@ pub(super) mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::model::{CoalesceKey, Description, Queueing, ResourceName, Span};
+    use crate::model::{CoalesceKey, Nanos, ResourceName};
 
     pub(in crate::state) fn unlimited(name: ResourceName) -> ResourceState {
-        let definition = Resource {
-            name,
-            limits: vec![],
-            keys: vec![],
-            dispatch_tolerance: Span::ZERO,
-            settle_within: Span::ZERO,
-            description: Description::default(),
-            budgets: vec![],
-            queueing: Queueing::default(),
-            circuit_breaker: None,
-            feedback: Box::default(),
-            operation_costs: Vec::new(),
-            known_operations: Default::default(),
-        };
+        let definition = Resource { settle_within: Nanos::ZERO, ..Resource::new(name, vec![]) };
         ResourceState::new(definition, 1, Stamp::default())
     }
 
@@ -498,7 +486,7 @@ pub(super) mod tests {
         let expected = LimitState { id, counters, shares: vec![], by_consumer, reported };
         assert_eq!(limit, expected);
 
-        let kept_for = Span::from_secs(1);
+        let kept_for = Nanos::from_secs(1);
         let hold = minicbor::to_vec((id, &value, 7u32, kept_for)).unwrap();
         let expected = Hold { limit: id, scope_value: value, index: 7, kept_for, share: None };
         assert_eq!(minicbor::decode::<Hold>(&hold).unwrap(), expected);

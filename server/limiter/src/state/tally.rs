@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 
-use crate::model::{ClusterTime, Span};
+use crate::model::{ClusterTime, Nanos};
 
 /// Parts of a window. A part counts until it is wholly outside.
 const PARTS: u64 = 10;
@@ -27,7 +27,7 @@ struct Part {
 
 impl Tally {
     /// Counts one more call.
-    pub(crate) fn count(&mut self, succeeded: bool, window: Span, now: ClusterTime) {
+    pub(crate) fn count(&mut self, succeeded: bool, window: Nanos, now: ClusterTime) {
         let youngest = number(window, now);
         self.parts.retain(|part, _| *part + PARTS > youngest);
         let part = self.parts.entry(youngest).or_default();
@@ -36,13 +36,13 @@ impl Tally {
     }
 
     /// Calls and failures in the window that ends now.
-    pub(crate) fn total(&self, window: Span, now: ClusterTime) -> (u64, u64) {
+    pub(crate) fn total(&self, window: Nanos, now: ClusterTime) -> (u64, u64) {
         let youngest = number(window, now);
         let parts = self.parts.iter().filter(|(part, _)| **part + PARTS > youngest);
         parts.fold((0, 0), |(calls, failures), (_, part)| (calls + part.calls, failures + part.failures))
     }
 }
 
-fn number(window: Span, now: ClusterTime) -> u64 {
+fn number(window: Nanos, now: ClusterTime) -> u64 {
     now.0 / (window.0 / PARTS).max(1)
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 
 use super::{Pace, StaticDefault};
-use crate::model::{ClusterTime, Label, PaceStatus, PermitId, ReportedAmount, Span};
+use crate::model::{ClusterTime, Label, Nanos, PaceStatus, PermitId, ReportedAmount};
 
 /// The most scope values that are remembered at a time: those that are held, or whose use by others still counts.
 const VALUES_MAX: usize = 1_000;
@@ -94,8 +94,8 @@ impl VendorReported {
     }
 
     /// How long the vendor still blocks the value: nothing is granted until then.
-    pub(crate) fn held_for(&self, value: &Label, now: ClusterTime) -> Span {
-        self.by_value.get(value).map_or(Span::ZERO, |reported| reported.held_until.since(now))
+    pub(crate) fn held_for(&self, value: &Label, now: ClusterTime) -> Nanos {
+        self.by_value.get(value).map_or(Nanos::ZERO, |reported| reported.held_until.since(now))
     }
 
     /// The values that are held, or come back by a ramp.
@@ -105,9 +105,9 @@ impl VendorReported {
     }
 
     /// How long until the next request can be granted, exactly: while the value is held, and during the ramp after it.
-    pub(crate) fn wait(&self, value: &Label, now: ClusterTime) -> Span {
-        let Some(reported) = self.by_value.get(value) else { return Span::ZERO };
-        let ramp = reported.ramp.as_ref().map_or(Span::ZERO, |ramp| ramp.wait(now));
+    pub(crate) fn wait(&self, value: &Label, now: ClusterTime) -> Nanos {
+        let Some(reported) = self.by_value.get(value) else { return Nanos::ZERO };
+        let ramp = reported.ramp.as_ref().map_or(Nanos::ZERO, |ramp| ramp.wait(now));
         reported.held_until.since(now).max(ramp)
     }
 
@@ -125,7 +125,7 @@ impl VendorReported {
     }
 
     /// The use that was attributed to others in the current period.
-    pub(crate) fn by_others(&self, value: &Label, period: Span, now: ClusterTime) -> u64 {
+    pub(crate) fn by_others(&self, value: &Label, period: Nanos, now: ClusterTime) -> u64 {
         let reported = self.by_value.get(value).filter(|reported| now < reported.period_began + period);
         reported.map_or(0, |reported| reported.by_others)
     }
@@ -164,7 +164,7 @@ impl VendorReported {
         &mut self,
         value: &Label,
         (permit, amount): (PermitId, u64),
-        (most, period): (u64, Span),
+        (most, period): (u64, Nanos),
         confirm: bool,
         now: ClusterTime,
     ) -> u64 {
@@ -187,7 +187,7 @@ impl VendorReported {
         &mut self,
         value: &Label,
         cost: u64,
-        (most, period): (u64, Span),
+        (most, period): (u64, Nanos),
         now: ClusterTime,
     ) -> u64 {
         let Some(reported) = self.entry(value, now) else { return 0 };
@@ -257,7 +257,7 @@ impl ReportedOfValue {
     }
 
     /// Begins the next period if the current one is over, since something is counted now.
-    fn begin_period_if_over(&mut self, period: Span, now: ClusterTime) {
+    fn begin_period_if_over(&mut self, period: Nanos, now: ClusterTime) {
         if self.period_began + period <= now {
             (self.period_began, self.by_others, self.beyond) = (now, 0, 0);
         }
@@ -287,16 +287,16 @@ mod tests {
             let (mut reported, mut now, mut held_until) = (VendorReported::default(), ClusterTime(1), None);
             let (mut granted, mut last) = (0u128, 0u128);
             for (after, amount, hold) in calls {
-                now = now + Span(after);
+                now = now + Nanos(after);
                 if let Some(wait) = hold {
-                    let until = now + Span(wait);
-                    let ramp = Pace::rising(until, from, from + rise, Span(lasts));
+                    let until = now + Nanos(wait);
+                    let ramp = Pace::rising(until, from, from + rise, Nanos(lasts));
                     prop_assert!(reported.hold(&value, until, Some(ramp), now));
                     held_until = held_until.max(Some(until));
                     (granted, last) = (0, 0);
                 }
                 let wait = reported.wait(&value, now);
-                prop_assert!(wait.is_zero() || !reported.wait(&value, now + Span(wait.0 - 1)).is_zero(), "too late");
+                prop_assert!(wait.is_zero() || !reported.wait(&value, now + Nanos(wait.0 - 1)).is_zero(), "too late");
                 now = now + wait;
                 prop_assert!(reported.wait(&value, now).is_zero());
                 let Some(since) = held_until.map(|until| { assert!(until <= now); now.since(until) }) else { continue };
@@ -334,10 +334,10 @@ mod tests {
 
     #[test]
     fn holding_for_a_shorter_time_changes_nothing_and_an_operator_ends_it() {
-        let (value, now, lasts) = (Label::default(), ClusterTime(1), Span::from_secs(10));
+        let (value, now, lasts) = (Label::default(), ClusterTime(1), Nanos::from_secs(10));
         let ramp = |until| Some(Pace::rising(until, 1, 1_000_000, lasts));
         let mut reported = VendorReported::default();
-        let (later, soon) = (now + Span::from_secs(60), now + Span::from_secs(1));
+        let (later, soon) = (now + Nanos::from_secs(60), now + Nanos::from_secs(1));
         reported.hold(&value, later, ramp(later), now);
         let before = reported.clone();
         reported.hold(&value, soon, ramp(soon), now);
@@ -347,13 +347,13 @@ mod tests {
             reported.pace(&value, later).is_some_and(|pace| !pace.next_in.is_zero() && pace.full_in == lasts)
         );
         reported.forget(&value, PermitId(1), later);
-        assert_eq!((reported.wait(&value, later), reported.pace(&value, later)), (Span::ZERO, None));
+        assert_eq!((reported.wait(&value, later), reported.pace(&value, later)), (Nanos::ZERO, None));
     }
 
     #[test]
     fn held_values_evict_others_and_are_not_evicted() {
         let value = |number: usize| Label::new(&format!("user-{number}")).expect("a label");
-        let (now, period) = (ClusterTime(1), Span::from_secs(3_600));
+        let (now, period) = (ClusterTime(1), Nanos::from_secs(3_600));
         let mut reported = VendorReported::default();
         for number in 0..VALUES_MAX {
             reported.used_by_others(
@@ -364,7 +364,7 @@ mod tests {
                 now,
             );
         }
-        let until = now + Span::from_secs(1_800);
+        let until = now + Nanos::from_secs(1_800);
         assert_eq!(
             reported.used_by_others(&value(VALUES_MAX), (PermitId(5_000), 9), (9, period), false, now),
             0
@@ -373,7 +373,7 @@ mod tests {
             assert!(reported.hold(&value(number), until, None, now), "{number}");
         }
         assert!(!reported.hold(&value(0), until, None, now));
-        assert_eq!(reported.wait(&value(VALUES_MAX), now), Span::from_secs(1_800));
+        assert_eq!(reported.wait(&value(VALUES_MAX), now), Nanos::from_secs(1_800));
         // They make room when their time is over.
         assert!(reported.hold(&value(0), until + period, None, until));
     }

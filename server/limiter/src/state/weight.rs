@@ -2,7 +2,7 @@
 
 use super::{Counters, LimitState, ResourceState, Scoped, Share, terms_of};
 use crate::{
-    counter::{RateCounter, Terms},
+    counter::{CounterParams, RateCounter},
     model::{Budget, Label, LimitKind, Scope, Stamp, TokenId},
 };
 
@@ -86,15 +86,15 @@ impl LimitState {
         self.counters.len() + self.shares.iter().map(of_share).sum::<usize>() + self.by_consumer.len()
     }
 
-    fn sweep(&mut self, scope: Scope, terms: Terms, now: Stamp) -> usize {
+    fn sweep(&mut self, scope: Scope, terms: CounterParams, now: Stamp) -> usize {
         let LimitState { counters, shares, by_consumer, .. } = self;
         let mut checked = by_consumer.get_mut().map_or(0, |by_consumer| by_consumer.sweep_rates(terms, now));
         // Those of a limit of the whole resource stay.
         if scope != Scope::Resource {
             checked += counters.sweep(terms, now);
             for Share { reserve, covered, ceiling, used, .. } in shares {
-                checked += used.sweep(Terms { kind: ceiling, ..terms }, now);
-                let reserve = reserve.iter().map(|reserve| Terms { kind: reserve, ..terms });
+                checked += used.sweep(CounterParams { kind: ceiling, ..terms }, now);
+                let reserve = reserve.iter().map(|reserve| CounterParams { kind: reserve, ..terms });
                 checked += reserve.map(|terms| covered.sweep_rates(terms, now)).sum::<usize>();
             }
         }
@@ -117,7 +117,7 @@ impl Counters {
         }
     }
 
-    fn sweep(&mut self, terms: Terms, now: Stamp) -> usize {
+    fn sweep(&mut self, terms: CounterParams, now: Stamp) -> usize {
         match self {
             Counters::Rate(counters) => counters.sweep_rates(terms, now),
             Counters::Slots(counters) => counters.sweep(SWEPT, |slots| slots.fresh_in(now.cluster).is_zero()),
@@ -126,7 +126,7 @@ impl Counters {
 }
 
 impl<K: Ord + Clone + Default> Scoped<RateCounter, K> {
-    fn sweep_rates(&mut self, terms: Terms, now: Stamp) -> usize {
+    fn sweep_rates(&mut self, terms: CounterParams, now: Stamp) -> usize {
         self.sweep(SWEPT, |counter| counter.fresh_in(terms, now).is_zero())
     }
 }

@@ -6,7 +6,7 @@
 mod account;
 
 use account::{Account, COMMANDS, Requests};
-use tollgate_limiter::{Command, Span};
+use tollgate_limiter::{Command, Nanos};
 
 const ENTRIES: usize = 100;
 
@@ -27,7 +27,7 @@ fn entries(requests: &mut Requests) -> Vec<Vec<Command>> {
 #[test]
 fn a_permit_that_is_not_remembered_allocates_nothing() {
     for limits in [account::one_limit(), account::four_limits()] {
-        let (mut account, mut requests) = (Account::new(1, &limits, Span::ZERO), Requests::of(1));
+        let (mut account, mut requests) = (Account::new(1, &limits, Nanos::ZERO), Requests::of(1));
         account.grant(ENTRIES, &mut requests);
         assert_eq!(allocations(&mut account, &entries(&mut requests)), 0, "{} limits", limits.len());
     }
@@ -35,7 +35,7 @@ fn a_permit_that_is_not_remembered_allocates_nothing() {
 
 #[test]
 fn a_denial_tells_of_the_limit_and_allocates_nothing_else() {
-    let (mut account, mut requests) = (Account::new(1, &account::exhausted(), Span::ZERO), Requests::of(1));
+    let (mut account, mut requests) = (Account::new(1, &account::exhausted(), Nanos::ZERO), Requests::of(1));
     account.apply(&[requests.request().into()]);
     // The list of the limits that are exhausted.
     let denials = (ENTRIES * COMMANDS) as u64;
@@ -43,7 +43,7 @@ fn a_denial_tells_of_the_limit_and_allocates_nothing_else() {
 }
 
 /// For so long permits are remembered here, while two hundred entries come in.
-const REMEMBERED_FOR: Span = Span::from_millis(200);
+const REMEMBERED_FOR: Nanos = Nanos::from_millis(200);
 
 /// Enough for as many to be forgotten as are remembered.
 const WARM_UP: usize = 400;
@@ -70,7 +70,7 @@ fn request_ids_are_kept_without_an_allocation_each() {
 
 #[test]
 fn a_slot_that_is_taken_and_released_allocates_nothing_of_its_own() {
-    let (mut account, requests) = (Account::new(1, &account::slots(), Span::ZERO), Requests::of(1).entry());
+    let (mut account, requests) = (Account::new(1, &account::slots(), Nanos::ZERO), Requests::of(1).entry());
     let mut releases: Vec<Command> = Vec::with_capacity(COMMANDS);
     let mut pairs = || {
         for _ in 0..ENTRIES {

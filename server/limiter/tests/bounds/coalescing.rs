@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tollgate_limiter::*;
 
-const HOUR: Span = Span::from_secs(3600);
+const HOUR: Nanos = Nanos::from_secs(3600);
 
 /// Resources that grant whatever is asked, and a clock.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Fleet {
     }
 
     /// Makes the call, and leaves its result.
-    fn call(&mut self, resource: &str, key: usize, bytes: &[u8], ttl: Span) {
+    fn call(&mut self, resource: &str, key: usize, bytes: &[u8], ttl: Nanos) {
         let Ok(CommandOutcome::Granted(grant)) = self.acquire(resource, key) else {
             panic!("call {key} is to make")
         };
@@ -57,29 +57,13 @@ impl Fleet {
 }
 
 fn resource(name: &str) -> Resource {
-    let bucket = TokenBucket { capacity: MAX_AMOUNT, refill_amount: 1, refill_period: Span::from_secs(1) };
+    let bucket = TokenBucket { capacity: MAX_AMOUNT, refill_amount: 1, refill_period: Nanos::from_secs(1) };
     Resource {
-        name: ResourceName::new(name).unwrap(),
-        limits: vec![Limit {
-            name: LimitName::new("only").unwrap(),
-            operations: vec![],
-            dimension: None,
-            scope: Scope::Resource,
-            max_scope_values: 1,
-            shadow: false,
-            renamed_from: None,
-            kind: LimitKind::TokenBucket(bucket),
-        }],
-        keys: vec![],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::ZERO,
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Default::default(),
-        operation_costs: vec![],
-        known_operations: Default::default(),
+        settle_within: Nanos::ZERO,
+        ..Resource::new(
+            ResourceName::new(name).unwrap(),
+            vec![Limit::new(LimitName::new("only").unwrap(), LimitKind::TokenBucket(bucket))],
+        )
     }
 }
 
@@ -131,7 +115,7 @@ fn more_than_10_000_calls_at_a_time_are_refused() {
     for key in 0..10_000 {
         assert!(matches!(fleet.acquire("acme", key), Ok(CommandOutcome::Granted(_))));
     }
-    let full = Err(Rejection::TooManyCoalescedCalls { max: 10_000 });
+    let full = Err(CommandError::TooManyCoalescedCalls { max: 10_000 });
     assert_eq!(fleet.acquire("acme", 10_000), full);
     let command = Command::from(acquire("acme", 10_000));
     assert_eq!(fleet.limiter.refuse(fleet.stamp, &command), Some(full));

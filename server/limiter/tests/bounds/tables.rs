@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tollgate_limiter::*;
 
-const SECOND: Span = Span::from_secs(1);
+const SECOND: Nanos = Nanos::from_secs(1);
 
 /// One resource with one limit, and a clock.
 struct Account {
@@ -14,32 +14,10 @@ struct Account {
 }
 
 impl Account {
-    fn new(kind: LimitKind, settle_within: Span) -> Account {
-        let limit = Limit {
-            name: LimitName::new("only").unwrap(),
-            operations: vec![],
-            dimension: None,
-            scope: Scope::Resource,
-            max_scope_values: 1,
-            shadow: false,
-            renamed_from: None,
-            kind,
-        };
-        let resource = Resource {
-            name: name(),
-            limits: vec![limit],
-            keys: vec![],
-            dispatch_tolerance: Span::ZERO,
-            settle_within,
-            description: Description::default(),
-            budgets: vec![],
-            queueing: Queueing::default(),
-            circuit_breaker: None,
-            feedback: Box::default(),
-            operation_costs: Vec::new(),
-            known_operations: Default::default(),
-        };
-        let mut account = Account { limiter: Limiter::new(Rules::LATEST), stamp: Stamp::default() };
+    fn new(kind: LimitKind, settle_within: Nanos) -> Account {
+        let limit = Limit::new(LimitName::new("only").unwrap(), kind);
+        let resource = Resource { settle_within, ..Resource::new(name(), vec![limit]) };
+        let mut account = Account { limiter: Limiter::new(LogVersion::LATEST), stamp: Stamp::default() };
         assert!(account.apply(&[Command::from(resource)])[0].is_ok());
         account
     }
@@ -77,11 +55,11 @@ fn bucket() -> LimitKind {
 
 #[test]
 fn the_oldest_of_100_000_settleable_permits_is_forgotten_first() {
-    let mut account = Account::new(bucket(), Span::from_secs(60));
+    let mut account = Account::new(bucket(), Nanos::from_secs(60));
     account.acquire(100_001);
     assert_eq!(account.limiter.totals().permits_live, 100_000);
-    assert_eq!(account.release(1), Err(Rejection::PermitEnded));
-    assert_eq!(account.release(2), Ok(CommandOutcome::Released(Span::ZERO)));
+    assert_eq!(account.release(1), Err(CommandError::PermitEnded));
+    assert_eq!(account.release(2), Ok(CommandOutcome::Released(Nanos::ZERO)));
 }
 
 #[test]
@@ -92,7 +70,7 @@ fn what_is_not_cleared_away_yet_has_ended_all_the_same() {
     account.apply(&[]);
     let usage = account.limiter.usage(account.stamp, &name(), None, 1, 1).unwrap();
     assert_eq!(usage.settleable_permits, 0);
-    assert!((1..=2_000).all(|permit| account.release(permit) == Err(Rejection::PermitEnded)));
+    assert!((1..=2_000).all(|permit| account.release(permit) == Err(CommandError::PermitEnded)));
     assert_eq!(account.limiter.totals().permits_live, 0);
 }
 
@@ -102,17 +80,17 @@ fn leases_that_fall_due_at_once_end_over_several_entries() {
         slots: 5_000,
         lease_default: SECOND,
         lease_max: SECOND,
-        grace: Span::ZERO,
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        grace: Nanos::ZERO,
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     };
-    let mut account = Account::new(LimitKind::Concurrency(slots), Span::ZERO);
+    let mut account = Account::new(LimitKind::Concurrency(slots), Nanos::ZERO);
     account.acquire(5_000);
     assert_eq!(account.limiter.next_due(), Some(ClusterTime::default() + SECOND));
     account.stamp = account.stamp.after(SECOND);
     account.apply(&[]);
     assert_eq!(account.limiter.next_due(), Some(ClusterTime::default() + SECOND));
-    assert_eq!(account.release(5_000), Err(Rejection::PermitEnded));
+    assert_eq!(account.release(5_000), Err(CommandError::PermitEnded));
     account.acquire(5_000);
     assert_eq!(account.limiter.totals().leases_expired, 5_000);
     assert_eq!(account.limiter.next_due(), Some(ClusterTime::default() + SECOND + SECOND));

@@ -2,7 +2,7 @@
 
 use jiff::{Timestamp, tz::TimeZone};
 use proptest::prelude::*;
-use tollgate_limiter::counter::{RateCounter, Terms};
+use tollgate_limiter::counter::{CounterParams, RateCounter};
 use tollgate_limiter::*;
 
 use crate::script::fixed_window;
@@ -27,7 +27,7 @@ fn end_of_day(zone: &str, at: Stamp) -> Stamp {
 fn end_of_window(anchor: Anchor, at: Stamp) -> Stamp {
     let period = anchor.nominal_period().unwrap();
     let kind = fixed_window(1, period.as_nanos(), anchor, 0);
-    let terms = Terms { kind: &kind, dispatch_tolerance: Span::ZERO };
+    let terms = CounterParams { kind: &kind, dispatch_tolerance: Nanos::ZERO };
     let mut counter = RateCounter::fresh(terms, at);
     counter.debit(terms, 1, at);
     counter.earliest(terms, 1, at).unwrap()
@@ -111,11 +111,11 @@ fn around_midnight_a_call_counts_in_both_days() {
     let zone = TimeZoneName::new("America/New_York").unwrap();
     let kind = LimitKind::FixedWindow(FixedWindow {
         amount: 2,
-        period: Span::from_secs(86_400),
+        period: Nanos::from_secs(86_400),
         anchor: Anchor::Midnight(zone),
-        max_clock_skew: Span::from_secs(1),
+        max_clock_skew: Nanos::from_secs(1),
     });
-    let terms = Terms { kind: &kind, dispatch_tolerance: Span::from_secs(2) };
+    let terms = CounterParams { kind: &kind, dispatch_tolerance: Nanos::from_secs(2) };
     let midnight = stamp("2025-03-10T04:00:00Z").wall.0;
     let at = |seconds: i64| Stamp {
         cluster: ClusterTime((seconds + 100).cast_unsigned() * NANOS_PER_SECOND),

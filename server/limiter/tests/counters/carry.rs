@@ -57,21 +57,21 @@ fn carried(history: &History, to: &LimitRules) -> History {
 }
 
 /// Under a shorter period, what is older than that is legitimately over.
-fn period(rules: &LimitRules) -> Span {
+fn period(rules: &LimitRules) -> Nanos {
     match &rules.kind {
         LimitKind::SlidingWindow(window) => window.period + rules.tolerance,
         LimitKind::FixedWindow(window) if window.anchor == Anchor::FirstRequest => {
             window.period + rules.tolerance
         }
-        _ => Span::ZERO,
+        _ => Nanos::ZERO,
     }
 }
 
 /// Where the vendor's clock is closer to ours, a window that may still have been open is over.
-fn skew(rules: &LimitRules) -> Span {
+fn skew(rules: &LimitRules) -> Nanos {
     match &rules.kind {
         LimitKind::FixedWindow(window) => window.max_clock_skew,
-        _ => Span::ZERO,
+        _ => Nanos::ZERO,
     }
 }
 
@@ -234,8 +234,8 @@ fn most_left(rules: &LimitRules, used: u64) -> i64 {
 #[test]
 fn a_token_bucket_keeps_its_tokens_and_its_debt() {
     let bucket = |capacity, refill_amount, period| LimitRules {
-        kind: LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period: Span(period) }),
-        tolerance: Span::ZERO,
+        kind: LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period: Nanos(period) }),
+        tolerance: Nanos::ZERO,
     };
     let mut history = History::new(bucket(10, 1, 7));
     history.debit(4);
@@ -248,15 +248,16 @@ fn a_token_bucket_keeps_its_tokens_and_its_debt() {
 
 #[test]
 fn an_hour_that_becomes_a_day_is_still_used() {
-    let window = |period| LimitRules { kind: fixed_window(10, period, Anchor::Epoch, 0), tolerance: Span(0) };
+    let window =
+        |period| LimitRules { kind: fixed_window(10, period, Anchor::Epoch, 0), tolerance: Nanos(0) };
     let mut history = History::new(window(100));
     history.debit(7);
     assert_eq!(carried(&history, &window(10_000)).available(), 3);
     let first_request =
-        LimitRules { kind: fixed_window(12, 50, Anchor::FirstRequest, 0), tolerance: Span(0) };
+        LimitRules { kind: fixed_window(12, 50, Anchor::FirstRequest, 0), tolerance: Nanos(0) };
     let after = carried(&history, &first_request);
     assert_eq!(after.available(), 5);
-    assert_eq!(after.earliest(6, after.now), Some(after.now.after(Span(50))));
+    assert_eq!(after.earliest(6, after.now), Some(after.now.after(Nanos(50))));
     assert_eq!(carried(&after, &window(100)).available(), 3);
 }
 
@@ -264,7 +265,7 @@ fn an_hour_that_becomes_a_day_is_still_used() {
 #[test]
 fn a_window_that_is_carried_over_closes_a_period_after_its_youngest_call() {
     let window =
-        |period, anchor| LimitRules { kind: fixed_window(10, period, anchor, 0), tolerance: Span(0) };
+        |period, anchor| LimitRules { kind: fixed_window(10, period, anchor, 0), tolerance: Nanos(0) };
     let new = window(50, Anchor::FirstRequest);
     for old in
         [window(200, Anchor::Epoch), window(200, Anchor::FirstRequest), window(40, Anchor::FirstRequest)]
@@ -272,9 +273,9 @@ fn a_window_that_is_carried_over_closes_a_period_after_its_youngest_call() {
         let mut history = History::new(old);
         history.debit(1);
         let mut history = carried(&history, &new);
-        history.now = history.now.after(Span(39));
+        history.now = history.now.after(Nanos(39));
         history.debit(9);
-        assert_eq!(history.earliest(1, history.now), Some(history.now.after(Span(50))));
+        assert_eq!(history.earliest(1, history.now), Some(history.now.after(Nanos(50))));
     }
 }
 
@@ -282,20 +283,20 @@ fn a_window_that_is_carried_over_closes_a_period_after_its_youngest_call() {
 #[test]
 fn a_larger_bucket_does_not_take_back_what_was_refilled() {
     let bucket = |capacity| LimitRules {
-        kind: LimitKind::TokenBucket(TokenBucket { capacity, refill_amount: 1, refill_period: Span(1) }),
-        tolerance: Span::ZERO,
+        kind: LimitKind::TokenBucket(TokenBucket { capacity, refill_amount: 1, refill_period: Nanos(1) }),
+        tolerance: Nanos::ZERO,
     };
     let mut history = History::new(bucket(10));
     history.debit(5);
-    history.now = history.now.after(Span(5));
+    history.now = history.now.after(Nanos(5));
     let (mut larger, terms) = (carried(&history, &bucket(20)), bucket(20));
     larger.counter.refund(terms.terms(), &mut history.calls[0].debit, larger.now);
     assert_eq!(larger.available(), 10);
 }
 
 fn sliding(period: u64, resolution: u32) -> LimitRules {
-    let kind = LimitKind::SlidingWindow(SlidingWindow { amount: 9, period: Span(period), resolution });
-    LimitRules { kind, tolerance: Span::ZERO }
+    let kind = LimitKind::SlidingWindow(SlidingWindow { amount: 9, period: Nanos(period), resolution });
+    LimitRules { kind, tolerance: Nanos::ZERO }
 }
 
 /// Sub-buckets 1 ns wide become 2 ns wide, and the numbers of old ones come round again for new calls.
@@ -305,7 +306,7 @@ fn a_debit_of_an_older_division_of_time_takes_nothing_from_newer_calls() {
     let mut history = History::new(narrow);
     history.debit(4);
     let mut history = carried(&history, &wide);
-    history.now = history.now.after(Span(1_000));
+    history.now = history.now.after(Nanos(1_000));
     history.debit(6);
     history.counter.refund(wide.terms(), &mut history.calls[0].debit, history.now);
     assert_eq!(history.available(), 3);
@@ -316,7 +317,7 @@ fn what_was_granted_does_not_move_into_the_future() {
     let (wide, narrow) = (sliding(100, 1), sliding(100, 10));
     let mut history = History::new(wide.clone());
     history.debit(4);
-    assert_eq!(history.counter.fresh_in(wide.terms(), history.now), Span(200));
+    assert_eq!(history.counter.fresh_in(wide.terms(), history.now), Nanos(200));
     let after = carried(&history, &narrow);
-    assert_eq!(after.counter.fresh_in(narrow.terms(), after.now), Span(110));
+    assert_eq!(after.counter.fresh_in(narrow.terms(), after.now), Nanos(110));
 }

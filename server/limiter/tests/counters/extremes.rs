@@ -1,12 +1,12 @@
 //! The largest, longest and shortest that a limit may be: no overflow, no wait that is off.
 
-use tollgate_limiter::counter::{RateCounter, Terms, most};
+use tollgate_limiter::counter::{CounterParams, RateCounter, most};
 use tollgate_limiter::*;
 
 use crate::script::fixed_window;
 
-const DAYS_400: Span = Span::from_secs(400 * 86_400);
-const MILLI: Span = Span::from_millis(1);
+const DAYS_400: Nanos = Nanos::from_secs(400 * 86_400);
+const MILLI: Nanos = Nanos::from_millis(1);
 
 fn extreme_kinds() -> Vec<LimitKind> {
     let mut kinds = Vec::new();
@@ -47,15 +47,15 @@ fn moments() -> [Stamp; 4] {
 #[test]
 fn nothing_overflows() {
     for kind in extreme_kinds() {
-        for tolerance in [Span::ZERO, Span(400_000)] {
+        for tolerance in [Nanos::ZERO, Nanos(400_000)] {
             for now in moments() {
-                survive(Terms { kind: &kind, dispatch_tolerance: tolerance }, now);
+                survive(CounterParams { kind: &kind, dispatch_tolerance: tolerance }, now);
             }
         }
     }
 }
 
-fn survive(terms: Terms, now: Stamp) {
+fn survive(terms: CounterParams, now: Stamp) {
     let all = most(terms.kind).unwrap();
     let mut counter = RateCounter::fresh(terms, now);
     assert_eq!(counter.available(terms, now), i64::try_from(all).unwrap());
@@ -73,7 +73,7 @@ fn survive(terms: Terms, now: Stamp) {
     assert_eq!(minicbor::decode::<RateCounter>(&bytes).unwrap(), counter);
     for kind in extreme_kinds() {
         if std::mem::discriminant(&kind) == std::mem::discriminant(terms.kind) {
-            let new = Terms { kind: &kind, ..terms };
+            let new = CounterParams { kind: &kind, ..terms };
             let carried = counter.carry(terms, new, now);
             assert!(carried.available(new, now) <= i64::try_from(most(&kind).unwrap()).unwrap());
         }
@@ -91,10 +91,10 @@ fn the_slowest_bucket_still_refills_to_the_nanosecond() {
         refill_amount: 3,
         refill_period: DAYS_400,
     });
-    let terms = Terms { kind: &kind, dispatch_tolerance: Span::ZERO };
+    let terms = CounterParams { kind: &kind, dispatch_tolerance: Nanos::ZERO };
     let now = Stamp { cluster: ClusterTime(5), wall: WallTime(0) };
     let mut counter = RateCounter::fresh(terms, now);
     counter.debit(terms, MAX_AMOUNT, now);
-    assert_eq!(counter.earliest(terms, 1, now), Some(now.after(Span(DAYS_400.0 / 3))));
-    assert_eq!(counter.earliest(terms, 2, now), Some(now.after(Span((2 * DAYS_400.0).div_ceil(3)))));
+    assert_eq!(counter.earliest(terms, 1, now), Some(now.after(Nanos(DAYS_400.0 / 3))));
+    assert_eq!(counter.earliest(terms, 2, now), Some(now.after(Nanos((2 * DAYS_400.0).div_ceil(3)))));
 }

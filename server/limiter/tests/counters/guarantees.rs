@@ -18,7 +18,7 @@ fn sent(history: &History) -> impl Iterator<Item = &Call> {
 
 /// When calls arrive, each delayed by a part of the tolerance, in nanoseconds of cluster time.
 fn arrivals(history: &History, delays: &[u64]) -> Vec<(u64, u64)> {
-    let delay = |i: usize| Span(delays[i % delays.len()] % (history.rules.tolerance.as_nanos() + 1));
+    let delay = |i: usize| Nanos(delays[i % delays.len()] % (history.rules.tolerance.as_nanos() + 1));
     let arrival = |(i, call): (usize, &Call)| {
         let latest = call.arrived_by.unwrap_or(ClusterTime(u64::MAX));
         let is_late = call.may_be_late && delays[i % delays.len()] > 0;
@@ -67,7 +67,7 @@ proptest! {
         let period = u128::from(bucket.refill_period.0);
         // More than half of the capacity is not kept back.
         let most = u128::from(bucket.capacity - 1) * period / 2 / u128::from(bucket.refill_amount);
-        let tolerance = Span(late.min(u64::try_from(most).unwrap()));
+        let tolerance = Nanos(late.min(u64::try_from(most).unwrap()));
         let mut history = History::new(LimitRules { tolerance, ..rules });
         history.counter.expect_late_calls(true);
         steps.iter().for_each(|step| history.take(step));
@@ -216,10 +216,10 @@ proptest! {
 #[test]
 fn a_first_request_window_stops_where_a_call_could_open_the_next() {
     let kind = fixed_window(5, 100, Anchor::FirstRequest, 0);
-    let mut history = History::new(LimitRules { kind, tolerance: Span(10) });
+    let mut history = History::new(LimitRules { kind, tolerance: Nanos(10) });
     let opened = history.now;
     history.debit(1);
-    let last = opened.after(Span(89));
+    let last = opened.after(Nanos(89));
     assert_eq!(history.earliest(1, last), Some(last));
-    assert_eq!(history.earliest(1, opened.after(Span(90))), Some(opened.after(Span(110))));
+    assert_eq!(history.earliest(1, opened.after(Nanos(90))), Some(opened.after(Nanos(110))));
 }

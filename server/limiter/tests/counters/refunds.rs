@@ -113,11 +113,12 @@ proptest! {
 /// With capacity 10 and one token a nanosecond: the five would be worth fifteen.
 #[test]
 fn a_refund_after_the_bucket_was_full_again_is_worth_nothing() {
-    let kind = LimitKind::TokenBucket(TokenBucket { capacity: 10, refill_amount: 1, refill_period: Span(1) });
-    let mut history = History::new(LimitRules { kind, tolerance: Span::ZERO });
+    let kind =
+        LimitKind::TokenBucket(TokenBucket { capacity: 10, refill_amount: 1, refill_period: Nanos(1) });
+    let mut history = History::new(LimitRules { kind, tolerance: Nanos::ZERO });
     let terms = history.rules.clone();
     let mut early = history.counter.debit(terms.terms(), 5, history.now);
-    history.now = history.now.after(Span(5));
+    history.now = history.now.after(Nanos(5));
     history.debit(10);
     history.counter.refund(terms.terms(), &mut early, history.now);
     assert_eq!(history.available(), 0);
@@ -129,9 +130,9 @@ fn a_long_climb_gives_back_too_little_rather_than_too_much() {
     let kind = LimitKind::TokenBucket(TokenBucket {
         capacity: 1_000,
         refill_amount: 1,
-        refill_period: Span(1_000_000),
+        refill_period: Nanos(1_000_000),
     });
-    let mut history = History::new(LimitRules { kind, tolerance: Span::ZERO });
+    let mut history = History::new(LimitRules { kind, tolerance: Nanos::ZERO });
     (0..500).for_each(|_| history.debit(1));
     let rules = history.rules.clone();
     for index in 0..500 {
@@ -144,16 +145,16 @@ fn a_long_climb_gives_back_too_little_rather_than_too_much() {
 #[test]
 fn a_window_whose_opener_was_not_sent_is_kept_until_the_others_have_left_it() {
     let kind = fixed_window(3, 100, Anchor::FirstRequest, 0);
-    let mut history = History::new(LimitRules { kind, tolerance: Span(10) });
+    let mut history = History::new(LimitRules { kind, tolerance: Nanos(10) });
     let rules = history.rules.clone();
     let opened = history.now;
     history.debit(1);
-    history.now = opened.after(Span(50));
+    history.now = opened.after(Nanos(50));
     history.debit(2);
-    assert_eq!(history.earliest(1, history.now), Some(opened.after(Span(110))));
+    assert_eq!(history.earliest(1, history.now), Some(opened.after(Nanos(110))));
     history.counter.refund(rules.terms(), &mut history.calls[0].debit, history.now);
     assert_eq!(history.available(), 1);
-    assert_eq!(history.earliest(2, history.now), Some(opened.after(Span(160))));
+    assert_eq!(history.earliest(2, history.now), Some(opened.after(Nanos(160))));
     history.counter.refund(rules.terms(), &mut history.calls[1].debit, history.now);
-    assert_eq!(history.counter.fresh_in(rules.terms(), history.now), Span::ZERO);
+    assert_eq!(history.counter.fresh_in(rules.terms(), history.now), Nanos::ZERO);
 }

@@ -1,7 +1,7 @@
 //! Random limits and random histories of calls, with small numbers so that everything meets everything.
 
 use proptest::prelude::*;
-use tollgate_limiter::counter::{Debit, RateCounter, Terms};
+use tollgate_limiter::counter::{CounterParams, Debit, RateCounter};
 use tollgate_limiter::*;
 
 /// In nanoseconds.
@@ -11,26 +11,26 @@ pub const HOUR: u64 = 3600 * NANOS_PER_SECOND;
 #[derive(Clone, Debug)]
 pub struct LimitRules {
     pub kind: LimitKind,
-    pub tolerance: Span,
+    pub tolerance: Nanos,
 }
 
 impl LimitRules {
-    pub fn terms(&self) -> Terms<'_> {
-        Terms { kind: &self.kind, dispatch_tolerance: self.tolerance }
+    pub fn terms(&self) -> CounterParams<'_> {
+        CounterParams { kind: &self.kind, dispatch_tolerance: self.tolerance }
     }
 }
 
 pub fn token_buckets() -> impl Strategy<Value = LimitRules> {
     (1..30u64, 1..30u64, 1..50u64).prop_map(|(capacity, refill_amount, period)| LimitRules {
-        kind: LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period: Span(period) }),
-        tolerance: Span::ZERO,
+        kind: LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period: Nanos(period) }),
+        tolerance: Nanos::ZERO,
     })
 }
 
 pub fn leaky_buckets() -> impl Strategy<Value = LimitRules> {
     (1..30u64, 1..100u64).prop_map(|(amount, period)| LimitRules {
-        kind: LimitKind::LeakyBucket(LeakyBucket { amount, period: Span(period) }),
-        tolerance: Span::ZERO,
+        kind: LimitKind::LeakyBucket(LeakyBucket { amount, period: Nanos(period) }),
+        tolerance: Nanos::ZERO,
     })
 }
 
@@ -43,7 +43,7 @@ pub fn epoch_windows_of(period: u64) -> impl Strategy<Value = LimitRules> {
     (1..20u64, 0..=period / 4).prop_flat_map(move |(amount, skew)| {
         (0..(period - 2 * skew).min(period.div_ceil(2))).prop_map(move |tolerance| LimitRules {
             kind: fixed_window(amount, period, Anchor::Epoch, skew),
-            tolerance: Span(tolerance),
+            tolerance: Nanos(tolerance),
         })
     })
 }
@@ -53,7 +53,7 @@ pub fn midnight_windows() -> impl Strategy<Value = LimitRules> {
     let (skew, tolerance) = (0..=6 * HOUR, 0..=HOUR);
     (1..20u64, prop::sample::select(zones), skew, tolerance).prop_map(|(amount, zone, skew, tolerance)| {
         let anchor = Anchor::Midnight(TimeZoneName::new(zone).unwrap());
-        LimitRules { kind: fixed_window(amount, 24 * HOUR, anchor, skew), tolerance: Span(tolerance) }
+        LimitRules { kind: fixed_window(amount, 24 * HOUR, anchor, skew), tolerance: Nanos(tolerance) }
     })
 }
 
@@ -61,7 +61,7 @@ pub fn first_request_windows() -> impl Strategy<Value = LimitRules> {
     (1..20u64, 1..60u64).prop_flat_map(|(amount, period)| {
         (0..=period / 2).prop_map(move |tolerance| LimitRules {
             kind: fixed_window(amount, period, Anchor::FirstRequest, 0),
-            tolerance: Span(tolerance),
+            tolerance: Nanos(tolerance),
         })
     })
 }
@@ -69,8 +69,8 @@ pub fn first_request_windows() -> impl Strategy<Value = LimitRules> {
 pub fn sliding_windows() -> impl Strategy<Value = LimitRules> {
     (1..20u64, 1..60u64, 1..12u32).prop_flat_map(|(amount, period, resolution)| {
         (0..=period / 2).prop_map(move |tolerance| LimitRules {
-            kind: LimitKind::SlidingWindow(SlidingWindow { amount, period: Span(period), resolution }),
-            tolerance: Span(tolerance),
+            kind: LimitKind::SlidingWindow(SlidingWindow { amount, period: Nanos(period), resolution }),
+            tolerance: Nanos(tolerance),
         })
     })
 }
@@ -80,7 +80,7 @@ pub fn all_kinds() -> impl Strategy<Value = LimitRules> {
 }
 
 pub fn fixed_window(amount: u64, period: u64, anchor: Anchor, skew: u64) -> LimitKind {
-    LimitKind::FixedWindow(FixedWindow { amount, period: Span(period), anchor, max_clock_skew: Span(skew) })
+    LimitKind::FixedWindow(FixedWindow { amount, period: Nanos(period), anchor, max_clock_skew: Nanos(skew) })
 }
 
 /// What happens, some time after what happened before.
@@ -181,7 +181,7 @@ impl History {
     }
 
     pub fn take(&mut self, step: &Step) {
-        self.now = self.now.after(Span(step.elapsed));
+        self.now = self.now.after(Nanos(step.elapsed));
         self.now.wall.0 += i64::try_from(step.wall_ahead).unwrap();
         match &step.action {
             Action::Acquire { amount, patient } => self.acquire(*amount, *patient),

@@ -9,11 +9,11 @@ use tollgate_limiter::*;
 fn concurrency(slots: u32, counts_after: u64) -> Concurrency {
     Concurrency {
         slots,
-        lease_default: Span(10),
-        lease_max: Span(100),
-        grace: Span::ZERO,
-        counts_after: Span(counts_after),
-        quarantine: Span::ZERO,
+        lease_default: Nanos(10),
+        lease_max: Nanos(100),
+        grace: Nanos::ZERO,
+        counts_after: Nanos(counts_after),
+        quarantine: Nanos::ZERO,
     }
 }
 
@@ -193,7 +193,7 @@ fn the_most_slots_there_can_be() {
     }
     assert_eq!(slots.earliest(&terms, now), Some(ClusterTime(1_000)));
     assert_eq!(slots.available(&terms, now), 0);
-    assert_eq!(slots.fresh_in(now), Span(100_994));
+    assert_eq!(slots.fresh_in(now), Nanos(100_994));
     assert!(slots.free(70_000, PermitId(70_000)));
     assert!(!slots.free(70_000, PermitId(70_000)));
     assert_eq!(slots.hold(&terms, PermitId(100_000), now, ClusterTime(9)), 70_000);

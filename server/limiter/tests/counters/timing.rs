@@ -27,7 +27,7 @@ proptest! {
         prop_assert_eq!(now.after(wait), earliest);
         prop_assert_eq!(history.earliest(amount, earliest), Some(earliest));
         for sooner in 0..wait.0.min(500) {
-            prop_assert_eq!(history.earliest(amount, now.after(Span(wait.0 - 1 - sooner))), Some(earliest));
+            prop_assert_eq!(history.earliest(amount, now.after(Nanos(wait.0 - 1 - sooner))), Some(earliest));
         }
     }
 
@@ -48,12 +48,12 @@ proptest! {
     ) {
         let mut used = History::run(rules.clone(), &steps);
         let fresh_in = used.counter.fresh_in(rules.terms(), used.now);
-        if fresh_in > Span::ZERO {
-            let just_before = used.now.after(Span(fresh_in.0 - 1));
-            prop_assert_eq!(used.counter.fresh_in(rules.terms(), just_before), Span(1));
+        if fresh_in > Nanos::ZERO {
+            let just_before = used.now.after(Nanos(fresh_in.0 - 1));
+            prop_assert_eq!(used.counter.fresh_in(rules.terms(), just_before), Nanos(1));
         }
         used.now = used.now.after(fresh_in);
-        prop_assert_eq!(used.counter.fresh_in(rules.terms(), used.now), Span::ZERO);
+        prop_assert_eq!(used.counter.fresh_in(rules.terms(), used.now), Nanos::ZERO);
         let mut fresh = used.clone();
         fresh.counter = RateCounter::fresh(rules.terms(), fresh.now);
         for step in &more {
@@ -70,7 +70,7 @@ proptest! {
         let history = History::run(rules.clone(), &steps);
         let fresh = RateCounter::fresh(rules.terms(), history.now);
         let same_to = |later: u64| {
-            let at = history.now.after(Span(later));
+            let at = history.now.after(Nanos(later));
             let all = most(&rules.kind).unwrap();
             history.earliest(all, at) == fresh.earliest(rules.terms(), all, at)
         };

@@ -31,7 +31,7 @@ use std::error::Error;
 
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use tollgate_limiter::{
-    Command as Change, CommandResult, DeleteResource, Limiter, Release, Renew, ResumeResource, Rules,
+    Command as Change, CommandResult, DeleteResource, Limiter, LogVersion, Release, Renew, ResumeResource,
     SetKeyState, Stamp, UpdateResource, WallTime,
 };
 
@@ -45,7 +45,7 @@ pub struct Script {
 
 impl Default for Script {
     fn default() -> Script {
-        Script { limiter: Limiter::new(Rules::LATEST), stamp: Stamp::default() }
+        Script { limiter: Limiter::new(LogVersion::LATEST), stamp: Stamp::default() }
     }
 }
 
@@ -59,7 +59,7 @@ impl Runner for Script {
         let output = match command.name.as_str() {
             "rules" => {
                 let rules = required(args.next_pos(), "a number")?.parse()?;
-                self.limiter = Limiter::new(Rules(rules));
+                self.limiter = Limiter::new(LogVersion(rules));
                 Ok(String::new())
             }
             "create" => {
@@ -102,10 +102,6 @@ impl Runner for Script {
             "pause" => {
                 let order = parse::pause(&mut args)?;
                 self.apply(Change::PauseResource(order))
-            }
-            "hold_back" => {
-                let report = parse::hold_back(&mut args)?;
-                self.apply(Change::HoldBack(report))
             }
             "invalidate" => {
                 let order = parse::invalidation(&mut args)?;

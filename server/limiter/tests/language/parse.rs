@@ -13,11 +13,10 @@ use std::{collections::BTreeMap, error::Error, fmt::Display, str::FromStr};
 
 use goldenscript::ArgumentConsumer;
 use tollgate_limiter::{
-    Acquire, Alternative, Anchor, CallOutcome, CallResult, Called, CoalesceKey, CoalesceKeyPrefix,
-    CoalesceKeys, Concurrency, Description, Dimension, FixedWindow, HoldBack, InvalidateResults, KeyState,
-    KnownOperations, Label, LeakyBucket, Limit, LimitKind, LimitName, OperationCost, Pause, PauseResource,
-    PermitId, Queueing, RequestId, Resource, ResourceName, ResultBytes, Scope, SlidingWindow, Span,
-    TimeZoneName, TokenBucket, UnknownOperations,
+    Acquire, Alternative, Anchor, CallOutcome, CallResult, CoalesceKey, CoalesceKeyPrefix, CoalesceKeys,
+    Concurrency, Dimension, FixedWindow, InvalidateResults, KeyState, KnownOperations, Label, LeakyBucket,
+    Limit, LimitKind, LimitName, Nanos, OperationCost, Pause, PauseResource, PermitId, RequestId, Resource,
+    ResourceName, ResultBytes, Scope, SlidingWindow, TimeZoneName, TokenBucket, UnknownOperations,
 };
 
 use self::budget::budget;
@@ -56,7 +55,7 @@ pub fn label(text: &str) -> Parsed<Label> {
 }
 
 /// `250ms`, `10s`, `5min`, `24h`, `7d`, `3ns`.
-pub fn span(text: &str) -> Parsed<Span> {
+pub fn span(text: &str) -> Parsed<Nanos> {
     let unit_at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(unit_at);
     let nanos = match unit {
@@ -68,7 +67,7 @@ pub fn span(text: &str) -> Parsed<Span> {
         "d" => 24 * 3600 * 1_000_000_000,
         _ => return Err(format!("{text} is not a span").into()),
     };
-    Ok(Span(number.parse::<u64>()? * nanos))
+    Ok(Nanos(number.parse::<u64>()? * nanos))
 }
 
 /// `input_tokens:5,output_tokens:7`.
@@ -102,20 +101,6 @@ pub fn pause(args: &mut ArgumentConsumer) -> Parsed<PauseResource> {
             reason: option(args, "reason", label)?.unwrap_or_default(),
         },
     })
-}
-
-/// `hold_back p1 for=5s` of a permit's call, or `hold_back acme key=blue for=5s`.
-pub fn hold_back(args: &mut ArgumentConsumer) -> Parsed<HoldBack> {
-    let of = required(args.next_pos(), "a permit or a resource")?;
-    let called = match of.strip_prefix('p').and_then(|id| id.parse().ok()) {
-        Some(id) => Called::With(PermitId(id)),
-        None => Called::Of {
-            resource: ResourceName::new(of)?,
-            key: option(args, "key", label)?.unwrap_or_default(),
-        },
-    };
-    let wait = option(args, "for", span)?.ok_or("for= is missing")?;
-    Ok(HoldBack { called, wait, reason: option(args, "reason", label)?.unwrap_or_default() })
 }
 
 pub fn key_state(text: &str) -> Parsed<KeyState> {
@@ -192,14 +177,10 @@ pub fn resource(args: &mut ArgumentConsumer) -> Parsed<Resource> {
     }
     let keys = args.take_key("keys").map_or(Ok(vec![]), |keys| keys.split(',').map(label).collect())?;
     Ok(Resource {
-        name,
-        limits,
         keys,
         dispatch_tolerance: option(args, "dispatch_tolerance", span)?.unwrap_or_default(),
-        settle_within: option(args, "settle_within", span)?.unwrap_or(Span::from_secs(60)),
-        description: Description::default(),
+        settle_within: option(args, "settle_within", span)?.unwrap_or(Nanos::from_secs(60)),
         budgets,
-        queueing: Queueing::default(),
         circuit_breaker: option(args, "breaker", feedback::breaker)?.map(Box::new),
         feedback: option(args, "feedback", feedback::rules)?.map(Box::new).unwrap_or_default(),
         operation_costs: option(args, "costs", operation_costs)?.unwrap_or_default(),
@@ -207,6 +188,7 @@ pub fn resource(args: &mut ArgumentConsumer) -> Parsed<Resource> {
             patterns: option(args, "known", |list| list.split(',').map(label).collect())?.unwrap_or_default(),
             others: option(args, "unknown", unknown_operations)?.unwrap_or_default(),
         },
+        ..Resource::new(name, limits)
     })
 }
 
@@ -234,7 +216,6 @@ fn limit(text: &str) -> Parsed<Limit> {
     let kind = required(words.next(), "the limit's kind")?;
     let mut fields = Fields(words.map(|word| word.split_once('=').unwrap_or((word, ""))).collect());
     let limit = Limit {
-        name,
         operations: fields
             .0
             .remove("operations")
@@ -244,7 +225,7 @@ fn limit(text: &str) -> Parsed<Limit> {
         max_scope_values: fields.optional("max_scope_values", |n| Ok(n.parse()?))?.unwrap_or(10_000),
         shadow: fields.0.remove("shadow").is_some(),
         renamed_from: fields.optional("was", |name| Ok(LimitName::new(name)?))?,
-        kind: limit_kind(kind, &mut fields)?,
+        ..Limit::new(name, limit_kind(kind, &mut fields)?)
     };
     fields.finish(kind)?;
     Ok(limit)
@@ -276,7 +257,7 @@ fn limit_kind(kind: &str, fields: &mut Fields) -> Parsed<LimitKind> {
         }
         "fixed_window" => LimitKind::FixedWindow(FixedWindow {
             amount: fields.number("amount")?,
-            period: fields.optional("period", span)?.unwrap_or(Span::from_secs(24 * 3600)),
+            period: fields.optional("period", span)?.unwrap_or(Nanos::from_secs(24 * 3600)),
             anchor: match fields.required("anchor")? {
                 "epoch" => Anchor::Epoch,
                 "first_request" => Anchor::FirstRequest,
@@ -295,8 +276,8 @@ fn limit_kind(kind: &str, fields: &mut Fields) -> Parsed<LimitKind> {
         }),
         "concurrency" => LimitKind::Concurrency(Concurrency {
             slots: u32::try_from(fields.number("slots")?)?,
-            lease_default: fields.optional("lease", span)?.unwrap_or(Span::from_secs(60)),
-            lease_max: fields.optional("lease_max", span)?.unwrap_or(Span::from_secs(600)),
+            lease_default: fields.optional("lease", span)?.unwrap_or(Nanos::from_secs(60)),
+            lease_max: fields.optional("lease_max", span)?.unwrap_or(Nanos::from_secs(600)),
             grace: fields.span("grace")?,
             counts_after: fields.span("counts_after")?,
             quarantine: fields.span("quarantine")?,
@@ -321,7 +302,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Zero without it.
-    fn span(&mut self, key: &str) -> Parsed<Span> {
+    fn span(&mut self, key: &str) -> Parsed<Nanos> {
         Ok(self.optional(key, span)?.unwrap_or_default())
     }
 
@@ -334,7 +315,7 @@ impl<'a> Fields<'a> {
     }
 
     /// `5/1s`.
-    fn rate(&mut self, key: &str) -> Parsed<(u64, Span)> {
+    fn rate(&mut self, key: &str) -> Parsed<(u64, Nanos)> {
         let (amount, period) = self.required(key)?.split_once('/').ok_or("rates are amount/period")?;
         Ok((amount.parse()?, span(period)?))
     }

@@ -2,15 +2,15 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use tollgate_limiter::{CallScope, ClusterTime, Label, Line, Span};
+use tollgate_limiter::{CallScope, ClusterTime, Label, Line, Nanos};
 
 use super::{Lines, Task};
-use crate::Moment;
+use crate::QueueTime;
 
 impl Lines {
     /// The next request of the line was checked and is blocked. The line is checked again when what blocks
     /// that request frees by itself, or when something changes.
-    pub fn mark_checked(&mut self, line: &Line, frees_in: Option<Span>) {
+    pub fn mark_checked(&mut self, line: &Line, frees_in: Option<Nanos>) {
         let next = self.next(line).map(|next| next.arrival);
         let Some(state) = self.lines.get_mut(line) else { return };
         state.checked = next;
@@ -23,7 +23,7 @@ impl Lines {
     }
 
     /// How long until the line is due.
-    pub fn due_in(&self, line: &Line) -> Option<Span> {
+    pub fn due_in(&self, line: &Line) -> Option<Nanos> {
         let due = self.lines.get(line)?.due?;
         Some(due.since(self.now.stamp.cluster))
     }
@@ -34,7 +34,7 @@ impl Lines {
     }
 
     /// Puts the lines that are due on the agenda.
-    pub fn wake_due(&mut self, now: Moment) {
+    pub fn wake_due(&mut self, now: QueueTime) {
         self.now = now;
         while let Some((due, line)) = self.dues.first()
             && *due <= self.now.stamp.cluster
@@ -79,7 +79,7 @@ impl Lines {
     fn expect_ageing(&mut self, line: &Line) {
         let Some(state) = self.lines.get(line) else { return };
         let Some(oldest) = state.queue.next_by_age(self.aged) else { return };
-        let ages_in = Span(u64::try_from(oldest.0.saturating_sub(self.aged.0)).unwrap_or(0));
+        let ages_in = Nanos(u64::try_from(oldest.0.saturating_sub(self.aged.0)).unwrap_or(0));
         let ages_at = self.now.stamp.after(ages_in).cluster;
         if state.due.is_none_or(|due| ages_at < due) {
             self.set_due(line, Some(ages_at));

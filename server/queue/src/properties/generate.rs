@@ -8,8 +8,8 @@ use tollgate_limiter::*;
 pub(super) enum Event {
     Ask {
         acquire: Box<Acquire>,
-        waited_for: Span,
-        patience: Span,
+        waited_for: Nanos,
+        patience: Nanos,
     },
     /// The permit that was granted this many grants ago is released (`Release`) or given back (`GiveBack`).
     Release(usize, Option<u64>, CallOutcome),
@@ -17,17 +17,17 @@ pub(super) enum Event {
     /// The outcome of a call is reported while its permit, granted this many grants ago, is still live.
     Report(usize, CallOutcome),
     /// The vendor of the resource refuses or fails, and may say for how long to send nothing.
-    Answer(ResourceName, CallOutcome, Option<Span>),
+    Answer(ResourceName, CallOutcome, Option<Nanos>),
     /// The vendor refuses the call of the permit that was granted this many grants ago, because of this limit
     /// and for this long.
-    Exhaust(usize, LimitName, Span),
+    Exhaust(usize, LimitName, Nanos),
     /// The waiter that entered this many entries ago gives up.
     Cancel(usize),
-    Advance(Span),
+    Advance(Nanos),
     /// Time passes until the queue's next wake-up.
     Sleep,
     /// Twice as much time passes in which nothing is applied: the queue catches up after each half.
-    Late(Span),
+    Late(Nanos),
     /// A command for the resource is proposed, and applied by the next event.
     Propose(ResourceName),
     Order(Command),
@@ -39,27 +39,27 @@ pub(super) fn story(length: usize) -> impl Strategy<Value = Vec<Event>> {
     let ask = (acquire(), select(vec![0, 0, 0, 3, 40]), select(vec![0, 2, 30, 30, 600])).prop_map(
         |(acquire, waited, patience)| Event::Ask {
             acquire: Box::new(acquire),
-            waited_for: Span::from_secs(waited),
-            patience: Span::from_secs(patience),
+            waited_for: Nanos::from_secs(waited),
+            patience: Nanos::from_secs(patience),
         },
     );
     let advance =
-        prop_oneof![(0u64..3_000).prop_map(Span::from_millis), (0u64..60).prop_map(Span::from_secs)];
+        prop_oneof![(0u64..3_000).prop_map(Nanos::from_millis), (0u64..60).prop_map(Nanos::from_secs)];
     let event = prop_oneof![
         20 => ask,
         5 => (0usize..6, option::weighted(0.2, 0u64..4), outcome())
             .prop_map(|(at, cost, outcome)| Event::Release(at, cost, outcome)),
         1 => (0usize..6).prop_map(Event::GiveBack),
         1 => (0usize..6, outcome()).prop_map(|(at, outcome)| Event::Report(at, outcome)),
-        1 => (resource_name(), outcome(), option::of(select(vec![1, 4]).prop_map(Span::from_secs)))
+        1 => (resource_name(), outcome(), option::of(select(vec![1, 4]).prop_map(Nanos::from_secs)))
             .prop_map(|(resource, outcome, wait)| Event::Answer(resource, outcome, wait)),
         1 => (0usize..6, select(vec!["limit-0", "limit-1"]), select(vec![1, 4]))
             .prop_map(|(at, limit, wait)| {
-                Event::Exhaust(at, LimitName::new(limit).unwrap(), Span::from_secs(wait))
+                Event::Exhaust(at, LimitName::new(limit).unwrap(), Nanos::from_secs(wait))
             }),
         3 => (0usize..8).prop_map(Event::Cancel),
         2 => advance.prop_map(Event::Advance),
-        2 => (1u64..5_000).prop_map(|millis| Event::Late(Span::from_millis(millis))),
+        2 => (1u64..5_000).prop_map(|millis| Event::Late(Nanos::from_millis(millis))),
         8 => Just(Event::Sleep),
         1 => resource_name().prop_map(Event::Propose),
         1 => order().prop_map(Event::Order),
@@ -92,10 +92,10 @@ fn circuit_breaker() -> impl Strategy<Value = CircuitBreaker> {
         |(scope, consecutive_failures, probes, timeout)| CircuitBreaker {
             scope,
             consecutive_failures,
-            open_for: Span::from_secs(2),
-            max_open_for: Span::from_secs(5),
+            open_for: Nanos::from_secs(2),
+            max_open_for: Nanos::from_secs(5),
             probes,
-            probe_timeout: Span::from_secs(timeout),
+            probe_timeout: Nanos::from_secs(timeout),
             ..CircuitBreaker::default()
         },
     )
@@ -103,8 +103,8 @@ fn circuit_breaker() -> impl Strategy<Value = CircuitBreaker> {
 
 fn feedback() -> impl Strategy<Value = FeedbackRules> {
     (select(vec![0, 3]), select(vec![1, 20])).prop_map(|(ramp, recovery)| FeedbackRules {
-        ramp: Span::from_secs(ramp),
-        pace_recovery: Span::from_secs(recovery),
+        ramp: Nanos::from_secs(ramp),
+        pace_recovery: Nanos::from_secs(recovery),
         ..FeedbackRules::default()
     })
 }
@@ -149,30 +149,18 @@ fn budget(name: &str, consumer: Option<&str>, weight: u32, shares: Vec<BudgetSha
 
 pub(super) type LimitParts = (LimitKind, Scope, Option<&'static str>, bool);
 
-pub(super) fn resource(name: &str, limits: Vec<LimitParts>, ageing: Span) -> Resource {
+pub(super) fn resource(name: &str, limits: Vec<LimitParts>, ageing: Nanos) -> Resource {
     let limits = (0..).zip(limits).map(|(index, (kind, scope, operations, shadow))| Limit {
-        name: LimitName::new(&format!("limit-{index}")).unwrap(),
         operations: operations.map(|pattern| Label::new(pattern).unwrap()).into_iter().collect(),
-        dimension: None,
         scope,
         max_scope_values: 100,
         shadow,
-        renamed_from: None,
-        kind,
+        ..Limit::new(LimitName::new(&format!("limit-{index}")).unwrap(), kind)
     });
     Resource {
-        name: ResourceName::new(name).unwrap(),
-        limits: limits.collect(),
         keys: vec![label("blue"), label("green")],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::from_secs(60),
-        description: Description::default(),
-        budgets: vec![],
         queueing: Queueing { max_waiters: 12, max_waiters_per_consumer: 8, ageing },
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
+        ..Resource::new(ResourceName::new(name).unwrap(), limits.collect())
     }
 }
 
@@ -183,22 +171,22 @@ fn limit() -> impl Strategy<Value = LimitParts> {
 
 fn kind() -> impl Strategy<Value = LimitKind> + Clone {
     let token = (4u64..7, 1u64..4).prop_map(|(capacity, refill_amount)| {
-        LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period: Span::from_secs(1) })
+        LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period: Nanos::from_secs(1) })
     });
     let fixed = (4u64..7, select(vec![5, 30])).prop_map(|(amount, period)| {
-        let (period, anchor) = (Span::from_secs(period), Anchor::Epoch);
-        LimitKind::FixedWindow(FixedWindow { amount, period, anchor, max_clock_skew: Span::ZERO })
+        let (period, anchor) = (Nanos::from_secs(period), Anchor::Epoch);
+        LimitKind::FixedWindow(FixedWindow { amount, period, anchor, max_clock_skew: Nanos::ZERO })
     });
     let leaky = (4u64..7)
-        .prop_map(|amount| LimitKind::LeakyBucket(LeakyBucket { amount, period: Span::from_secs(2) }));
+        .prop_map(|amount| LimitKind::LeakyBucket(LeakyBucket { amount, period: Nanos::from_secs(2) }));
     let slots = (1u32..4, select(vec![2, 50])).prop_map(|(slots, lease)| {
         LimitKind::Concurrency(Concurrency {
             slots,
-            lease_default: Span::from_secs(lease),
-            lease_max: Span::from_secs(100),
-            grace: Span::from_millis(500),
-            counts_after: Span::ZERO,
-            quarantine: Span::ZERO,
+            lease_default: Nanos::from_secs(lease),
+            lease_max: Nanos::from_secs(100),
+            grace: Nanos::from_millis(500),
+            counts_after: Nanos::ZERO,
+            quarantine: Nanos::ZERO,
         })
     });
     prop_oneof![3 => token, 1 => fixed, 1 => leaky, 3 => slots]
@@ -239,7 +227,7 @@ fn acquire() -> impl Strategy<Value = Acquire> {
 
 fn order() -> impl Strategy<Value = Command> {
     let of = || (resource_name(), select(vec!["", "blue"]));
-    let lasts = option::weighted(0.8, select(vec![500, 20_000]).prop_map(Span::from_millis));
+    let lasts = option::weighted(0.8, select(vec![500, 20_000]).prop_map(Nanos::from_millis));
     let pause = (of(), lasts).prop_map(|((resource, key), left)| {
         let pause = Pause { left, reason: Label::default() };
         Command::PauseResource(PauseResource { resource, key: label(key), pause })
@@ -254,8 +242,8 @@ fn order() -> impl Strategy<Value = Command> {
     prop_oneof![2 => pause, 3 => resume, 1 => key]
 }
 
-fn ageing() -> impl Strategy<Value = Span> + Clone {
-    select(vec![1, 10, 3600]).prop_map(Span::from_secs)
+fn ageing() -> impl Strategy<Value = Nanos> + Clone {
+    select(vec![1, 10, 3600]).prop_map(Nanos::from_secs)
 }
 
 fn resource_name() -> impl Strategy<Value = ResourceName> {

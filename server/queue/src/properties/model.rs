@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tollgate_limiter::*;
 
 use super::world::Caller;
-use crate::Moment;
+use crate::QueueTime;
 
 /// What a unit costs, as in the queue: otherwise ties would differ.
 const UNIT: u128 = 1 << 32;
@@ -13,7 +13,7 @@ const UNIT: u128 = 1 << 32;
 pub(super) struct Model {
     limit: Limit,
     budgets: Vec<Budget>,
-    ageing: Span,
+    ageing: Nanos,
     listed: Vec<Listed>,
     /// By priority and consumer: the virtual time at which its next request begins.
     tags: BTreeMap<(Priority, Label), u128>,
@@ -48,7 +48,7 @@ impl Model {
         }
     }
 
-    pub fn enter(&mut self, caller: Caller, acquire: &Acquire, now: Moment, waited_for: Span) {
+    pub fn enter(&mut self, caller: Caller, acquire: &Acquire, now: QueueTime, waited_for: Nanos) {
         let arrival = (now.monotonic.0 as i64 - waited_for.0 as i64, caller);
         let (acquire, older) = (acquire.clone(), BTreeSet::new());
         self.listed.push(Listed { caller, acquire, arrival, stands: false, passed_by: 0, older });
@@ -62,7 +62,7 @@ impl Model {
     }
 
     /// The requests that are granted now, in order.
-    pub fn take_turns(&mut self, limiter: &Limiter, now: Moment) -> Vec<Caller> {
+    pub fn take_turns(&mut self, limiter: &Limiter, now: QueueTime) -> Vec<Caller> {
         let (mut limiter, mut gone) = (limiter.clone(), Vec::new());
         loop {
             // A new request is compared with the next one in the line.
@@ -92,7 +92,7 @@ impl Model {
     }
 
     /// The queue's next wake-up must come no later than when the next request's blocker frees.
-    pub fn check_wake(&self, limiter: &Limiter, now: Moment, wake: Option<Span>) {
+    pub fn check_wake(&self, limiter: &Limiter, now: QueueTime, wake: Option<Nanos>) {
         let Some(next) = self.next(now) else { return };
         if let Some(Ok(CommandOutcome::Denied(denial))) = limiter.refusal(now.stamp, &next.acquire) {
             let frees_at = now.monotonic + denial.retry_after.unwrap();
@@ -100,7 +100,7 @@ impl Model {
         }
     }
 
-    fn next(&self, now: Moment) -> Option<Listed> {
+    fn next(&self, now: QueueTime) -> Option<Listed> {
         let standing = || self.listed.iter().filter(|listed| listed.stands);
         let oldest = standing().min_by_key(|listed| listed.arrival)?;
         if self.passes >= 3 && self.has_aged(oldest, now) {
@@ -114,7 +114,7 @@ impl Model {
         (std::cmp::Reverse(listed.acquire.priority), self.tag(listed), listed.arrival)
     }
 
-    fn stands_behind(&self, contender: &Listed, next: &Listed, now: Moment) -> bool {
+    fn stands_behind(&self, contender: &Listed, next: &Listed, now: QueueTime) -> bool {
         // It joins its own consumer's requests in any case, and is checked when it is the first of them.
         if self.listed.iter().any(|listed| listed.stands && is_same_share(listed, contender)) {
             return true;
@@ -148,7 +148,7 @@ impl Model {
         standing.map(|other| self.tags[&share(other)]).min()
     }
 
-    fn pass(&mut self, goer: &Listed, now: Moment) {
+    fn pass(&mut self, goer: &Listed, now: QueueTime) {
         let (start, priority) = (self.tag(goer), goer.acquire.priority);
         let next = self.first_tag(priority).map_or(start, |first| first.min(start));
         let time = self.times.entry(priority).or_default();
@@ -166,7 +166,7 @@ impl Model {
     }
 
     /// With k older ones, an aged waiter has its permit within 4·(k + 1).
-    fn check_ageing(&mut self, goer: &Listed, now: Moment) {
+    fn check_ageing(&mut self, goer: &Listed, now: QueueTime) {
         let all: Vec<_> = self.listed.iter().map(|listed| (listed.caller, listed.arrival)).collect();
         let aged: Vec<_> = self.listed.iter().map(|listed| self.has_aged(listed, now)).collect();
         for (listed, _) in self.listed.iter_mut().zip(aged).filter(|(listed, aged)| *aged && listed.stands) {
@@ -185,7 +185,7 @@ impl Model {
         self.listed.iter().filter(|other| other.stands).all(|other| listed.arrival <= other.arrival)
     }
 
-    fn has_aged(&self, listed: &Listed, now: Moment) -> bool {
+    fn has_aged(&self, listed: &Listed, now: QueueTime) -> bool {
         listed.arrival.0 <= now.monotonic.0 as i64 - self.ageing.0 as i64
     }
 }

@@ -8,9 +8,9 @@ use super::{
     generate::{Event, LimitParts, budgets, resource},
     world::World,
 };
-use crate::{Moment, Turn, Waiter, WaitingQueue};
+use crate::{QueueTime, Turn, Waiter, WaitingQueue};
 
-const AGEING: Span = Span::from_secs(1);
+const AGEING: Nanos = Nanos::from_secs(1);
 
 fn label(text: &str) -> Label {
     Label::new(text).expect("it is one")
@@ -25,7 +25,7 @@ fn ask(consumer: &str, cost: u64, priority: Priority, key: &str, patience_s: u64
         priority,
         ..Acquire::new(ResourceName::new("acme").expect("it is one"))
     };
-    Event::Ask { acquire: Box::new(acquire), waited_for: Span::ZERO, patience: Span::from_secs(patience_s) }
+    Event::Ask { acquire: Box::new(acquire), waited_for: Nanos::ZERO, patience: Nanos::from_secs(patience_s) }
 }
 
 /// A newcomer gave way in the shared line, and went into the line of its own budget. There it no longer
@@ -34,9 +34,9 @@ fn ask(consumer: &str, cost: u64, priority: Priority, key: &str, patience_s: u64
 fn a_newcomer_keeps_the_place_in_which_it_gave_way() {
     let window = FixedWindow {
         amount: 4,
-        period: Span::from_secs(5),
+        period: Nanos::from_secs(5),
         anchor: Anchor::Epoch,
-        max_clock_skew: Span::ZERO,
+        max_clock_skew: Nanos::ZERO,
     };
     let limit: LimitParts = (LimitKind::FixedWindow(window), Scope::Resource, None, false);
     let budgets = budgets(&limit);
@@ -65,10 +65,10 @@ fn a_newcomer_keeps_the_place_in_which_it_gave_way() {
 /// nobody checked it again.
 #[test]
 fn a_request_that_ends_the_claim_to_which_it_gave_way_goes_on() {
-    let bucket = TokenBucket { capacity: 5, refill_amount: 1, refill_period: Span::from_secs(1) };
+    let bucket = TokenBucket { capacity: 5, refill_amount: 1, refill_period: Nanos::from_secs(1) };
     let limit: LimitParts = (LimitKind::TokenBucket(bucket), Scope::Resource, None, false);
     let mut acme = resource("acme", vec![limit], AGEING);
-    acme.feedback.ramp = Span::ZERO;
+    acme.feedback.ramp = Nanos::ZERO;
     let name = acme.name.clone();
     let story = [
         Event::Widen(name.clone()),
@@ -76,10 +76,10 @@ fn a_request_that_ends_the_claim_to_which_it_gave_way_goes_on() {
         ask("sync", 1, Priority::High, "", 0),
         ask("export", 4, Priority::Medium, "", 2),
         ask("export", 3, Priority::Medium, "blue", 30),
-        Event::Answer(name, CallOutcome::Ok, Some(Span::from_secs(1))),
+        Event::Answer(name, CallOutcome::Ok, Some(Nanos::from_secs(1))),
         ask("sync", 1, Priority::Medium, "", 30),
         Event::Release(1, None, CallOutcome::Ok),
-        Event::Late(Span::from_secs(1)),
+        Event::Late(Nanos::from_secs(1)),
     ];
     let mut world = World::new(vec![acme]);
     for event in &story {
@@ -93,7 +93,7 @@ fn a_request_that_ends_the_claim_to_which_it_gave_way_goes_on() {
 #[test]
 fn a_reserve_that_refilled_while_nothing_was_applied_is_used_at_once() {
     let bucket = |capacity, refill_amount| -> LimitParts {
-        let bucket = TokenBucket { capacity, refill_amount, refill_period: Span::from_secs(1) };
+        let bucket = TokenBucket { capacity, refill_amount, refill_period: Nanos::from_secs(1) };
         (LimitKind::TokenBucket(bucket), Scope::Resource, None, false)
     };
     let acme = Resource {
@@ -106,7 +106,7 @@ fn a_reserve_that_refilled_while_nothing_was_applied_is_used_at_once() {
         ask("sync", 2, Priority::High, "", 0),
         ask("sync", 1, Priority::Medium, "", 30),
         ask("export", 4, Priority::High, "", 30),
-        Event::Late(Span::from_secs(2)),
+        Event::Late(Nanos::from_secs(2)),
     ];
     let mut world = World::new(vec![acme]);
     for event in &story {
@@ -122,11 +122,11 @@ fn a_reserve_that_refilled_while_nothing_was_applied_is_used_at_once() {
 fn nobody_is_looked_for_where_nobody_waits() {
     let pool = Concurrency {
         slots: 1,
-        lease_default: Span::from_secs(2),
-        lease_max: Span::from_secs(100),
-        grace: Span::ZERO,
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        lease_default: Nanos::from_secs(2),
+        lease_max: Nanos::from_secs(100),
+        grace: Nanos::ZERO,
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     };
     let pool: LimitParts = (LimitKind::Concurrency(pool), Scope::Resource, None, false);
     let at = |resource: &str, coalesce_key: Option<&str>| match ask("sync", 1, Priority::High, "", 30) {
@@ -160,7 +160,7 @@ fn nobody_is_looked_for_where_nobody_waits() {
 /// Turns of both kinds go on where those of the same kind stopped: else the same resources would be the first each time.
 #[test]
 fn each_resource_has_its_turn_however_much_the_others_want() {
-    let second = Span::from_secs(1);
+    let second = Nanos::from_secs(1);
     let bucket =
         LimitKind::TokenBucket(TokenBucket { capacity: 1_000, refill_amount: 1, refill_period: second });
     let leaky = LimitKind::LeakyBucket(LeakyBucket { amount: 1_000, period: second });
@@ -169,8 +169,8 @@ fn each_resource_has_its_turn_however_much_the_others_want() {
         ..resource(name, vec![(kind, Scope::Resource, None, false)], AGEING)
     };
     let names = ["bucket/a", "bucket/b", "bucket/c", "leaky/a", "leaky/b"];
-    let (mut limiter, mut queue) = (Limiter::new(Rules::LATEST), WaitingQueue::default());
-    let since = Moment::default();
+    let (mut limiter, mut queue) = (Limiter::new(LogVersion::LATEST), WaitingQueue::default());
+    let since = QueueTime::default();
     for name in names {
         let kind = if name.starts_with("leaky") { leaky.clone() } else { bucket.clone() };
         limiter.apply(since.stamp, &[Command::from(of(name, kind))], &mut Vec::new());
@@ -186,7 +186,7 @@ fn each_resource_has_its_turn_however_much_the_others_want() {
                 .expect("there is room");
         }
     }
-    let now = since.after(Span::from_millis(20));
+    let now = since.after(Nanos::from_millis(20));
     let (mut caught_up, mut served) = (BTreeSet::new(), BTreeSet::new());
     for _ in 0..names.len() {
         let callers = |turns: Vec<Turn<&'static str>>| {

@@ -8,7 +8,7 @@ use std::{
 use tollgate_limiter::*;
 
 use super::{generate::Event, model::Model};
-use crate::{Moment, Turn, Waiter, WaiterId, WaitingQueue};
+use crate::{QueueTime, Turn, Waiter, WaiterId, WaitingQueue};
 
 /// A caller.
 pub(super) type Caller = u64;
@@ -19,9 +19,9 @@ const ROUNDS_MAX: usize = 1_000;
 pub(super) struct World {
     limiter: Limiter,
     queue: WaitingQueue<Caller>,
-    now: Moment,
+    now: QueueTime,
     asked: Caller,
-    waiting: BTreeMap<Caller, (WaiterId, Span)>,
+    waiting: BTreeMap<Caller, (WaiterId, Nanos)>,
     /// Each with whether other requests may wait for its call.
     permits: Vec<(PermitId, bool)>,
     proposed: Option<ResourceName>,
@@ -32,9 +32,9 @@ pub(super) struct World {
 impl World {
     pub fn new(resources: Vec<Resource>) -> World {
         let mut world = World {
-            limiter: Limiter::new(Rules::LATEST),
+            limiter: Limiter::new(LogVersion::LATEST),
             queue: WaitingQueue::default(),
-            now: Moment::default(),
+            now: QueueTime::default(),
             asked: 0,
             waiting: BTreeMap::new(),
             permits: Vec::new(),
@@ -145,7 +145,7 @@ impl World {
                 result: None,
             }));
         }
-        self.pass_time(self.now.monotonic + Span::from_secs(1_000));
+        self.pass_time(self.now.monotonic + Nanos::from_secs(1_000));
         for resource in &self.resources {
             let usage = self.limiter.usage(self.now.stamp, resource, None, 100, 100).unwrap();
             assert!(
@@ -175,7 +175,7 @@ impl World {
                 let alternative = parked.alternative(candidate.flow).unwrap();
                 match self.limiter.prospect(self.now.stamp, &parked.waiter.acquire, alternative) {
                     // Another request was granted under its request id meanwhile.
-                    Err(Rejection::RequestIdReused) => will_anybody_move = true,
+                    Err(CommandError::RequestIdReused) => will_anybody_move = true,
                     Err(rejection) => assert!(!is_next, "{line:?}: waits in vain: {rejection}"),
                     Ok(Err(_)) => will_anybody_move = true,
                     Ok(Ok(passages)) => {
@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    fn ask(&mut self, mut acquire: Acquire, waited_for: Span, patience: Span) {
+    fn ask(&mut self, mut acquire: Acquire, waited_for: Nanos, patience: Nanos) {
         if self.model.is_some() {
             acquire.resource = self.resources[0].clone();
             (acquire.key, acquire.request_id) = (Label::default(), None);
@@ -245,7 +245,7 @@ impl World {
     }
 
     /// Advances from one wake-up of the queue to the next.
-    fn advance(&mut self, end: Span) {
+    fn advance(&mut self, end: Nanos) {
         for _ in 0..ROUNDS_MAX {
             let wake = self.queue.next_wake().filter(|wake| *wake <= end);
             self.pass_time(wake.unwrap_or(end));
@@ -257,9 +257,9 @@ impl World {
         panic!("the queue is woken and woken: {:?}", self.queue);
     }
 
-    fn pass_time(&mut self, until: Span) {
-        let passed = Span(until.0.saturating_sub(self.now.monotonic.0));
-        self.now = Moment { monotonic: self.now.monotonic + passed, stamp: self.now.stamp.after(passed) };
+    fn pass_time(&mut self, until: Nanos) {
+        let passed = Nanos(until.0.saturating_sub(self.now.monotonic.0));
+        self.now = QueueTime { monotonic: self.now.monotonic + passed, stamp: self.now.stamp.after(passed) };
         self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
     }
 
@@ -311,7 +311,7 @@ impl World {
     }
 
     /// What came while nothing was applied is granted as of when it came.
-    fn catch_up(&mut self, half: Span) {
+    fn catch_up(&mut self, half: Nanos) {
         let mut proposals = Vec::new();
         for _ in 0..2 {
             let since = self.now;

@@ -3,7 +3,7 @@
 use tollgate_limiter::{ClusterTime, Limiter, ResourceName};
 
 use super::{
-    super::{Moment, Turn, WaitingQueue},
+    super::{QueueTime, Turn, WaitingQueue},
     Round,
 };
 
@@ -14,8 +14,8 @@ impl<C> WaitingQueue<C> {
     pub fn catch_up(
         &mut self,
         limiter: &Limiter,
-        since: Moment,
-        now: Moment,
+        since: QueueTime,
+        now: QueueTime,
         ahead: &dyn Fn(&ResourceName) -> Option<Limiter>,
         max: usize,
     ) -> Vec<Turn<C>> {

@@ -28,10 +28,10 @@ use std::{
 
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use tollgate_limiter::{
-    Acquire, Called, Command as Change, CommandOutcome, DeleteResource, Limiter, PermitId, Priority, Release,
-    Resource, ResourceName, ResumeResource, Rules, SetKeyState, Span, UpdateResource,
+    Acquire, Command as Change, CommandOutcome, DeleteResource, Limiter, LogVersion, Nanos, PermitId,
+    Priority, Release, Resource, ResourceName, ResumeResource, SetKeyState, UpdateResource,
 };
-use tollgate_queue::{Moment, Turn, Waiter, WaiterId, WaitingQueue};
+use tollgate_queue::{QueueTime, Turn, Waiter, WaiterId, WaitingQueue};
 
 use self::parse::{label, option, required, resource_name, span, take};
 
@@ -42,7 +42,7 @@ const MOST: usize = 100;
 pub struct Script {
     limiter: Limiter,
     queue: WaitingQueue<String>,
-    now: Moment,
+    now: QueueTime,
     waiting: BTreeMap<String, WaiterId>,
     granted: BTreeMap<String, PermitId>,
     on_their_way: BTreeSet<ResourceName>,
@@ -51,9 +51,9 @@ pub struct Script {
 impl Default for Script {
     fn default() -> Script {
         Script {
-            limiter: Limiter::new(Rules::LATEST),
+            limiter: Limiter::new(LogVersion::LATEST),
             queue: WaitingQueue::default(),
-            now: Moment::default(),
+            now: QueueTime::default(),
             waiting: BTreeMap::new(),
             granted: BTreeMap::new(),
             on_their_way: BTreeSet::new(),
@@ -90,16 +90,6 @@ impl Runner for Script {
                 let order = parse::pause(&mut args)?;
                 let name = order.resource.clone();
                 self.change(Change::PauseResource(order), &name, &mut lines)?;
-            }
-            // The replica knows the resource of what is told of a resource, not of a permit's call.
-            "hold_back" => {
-                let report = parse::hold_back(&mut args)?;
-                let resource = match &report.called {
-                    Called::Of { resource, .. } => Some(resource.clone()),
-                    Called::With(_) => None,
-                };
-                self.apply(Change::HoldBack(report))?.map_err(|rejection| rejection.to_string())?;
-                resource.iter().for_each(|resource| self.queue.touched(resource));
             }
             "resume" => {
                 let resource = resource_name(&mut args)?;
@@ -183,7 +173,7 @@ impl Script {
 
     fn ask(&mut self, args: &mut ArgumentConsumer, lines: &mut Vec<String>) -> Result<(), Box<dyn Error>> {
         let name = required(args.next_pos(), "a name")?;
-        let patience = option(args, "for", span)?.unwrap_or(Span::from_secs(3600));
+        let patience = option(args, "for", span)?.unwrap_or(Nanos::from_secs(3600));
         let waited_for = option(args, "waited", span)?.unwrap_or_default();
         let times: Option<u32> = take(args, "times")?;
         let priority = option(args, "priority", priority)?.unwrap_or_default();
@@ -233,7 +223,7 @@ impl Script {
     }
 
     /// Stops wherever the queue wants to be woken, and nowhere else: who is told later than possible is told too late.
-    fn advance(&mut self, span: Span, lines: &mut Vec<String>) -> Result<(), Box<dyn Error>> {
+    fn advance(&mut self, span: Nanos, lines: &mut Vec<String>) -> Result<(), Box<dyn Error>> {
         let end = self.now.monotonic + span;
         while let Some(wake) = self.queue.next_wake().filter(|wake| *wake < end) {
             self.pass_time(wake);
@@ -243,13 +233,13 @@ impl Script {
         Ok(())
     }
 
-    fn pass_time(&mut self, until: Span) {
-        let passed = Span(until.0.saturating_sub(self.now.monotonic.0));
-        self.now = Moment { monotonic: self.now.monotonic + passed, stamp: self.now.stamp.after(passed) };
+    fn pass_time(&mut self, until: Nanos) {
+        let passed = Nanos(until.0.saturating_sub(self.now.monotonic.0));
+        self.now = QueueTime { monotonic: self.now.monotonic + passed, stamp: self.now.stamp.after(passed) };
         self.limiter.apply(self.now.stamp, &[], &mut Vec::new());
     }
 
-    fn jump(&mut self, span: Span, only_wall: bool) {
+    fn jump(&mut self, span: Nanos, only_wall: bool) {
         let cluster = self.now.stamp.cluster;
         self.now.stamp = self.now.stamp.after(span);
         if only_wall {

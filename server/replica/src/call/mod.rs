@@ -1,7 +1,7 @@
 //! The calls to a replica, their replies and the refusals. They are passed through the handle, and on the stream on which a
 //! follower forwards calls to the leader. Encoded by `minicbor` with numbered fields, as the log is.
 
-mod refusal;
+mod error;
 mod reply;
 mod work_report;
 
@@ -9,11 +9,11 @@ use std::{fmt, sync::Arc};
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{
-    Called, Command, Label, RequestId, ResourceName, ResourcePattern, Rules, Span, TokenId, Work,
+    CallTarget, Command, Label, LogVersion, Nanos, RequestId, ResourceName, ResourcePattern, TokenId, Work,
 };
 
 pub use self::{
-    refusal::{FullQueue, MemberRefusal, Refusal},
+    error::{FullQueue, MemberRefusal, ReplicaError},
     reply::{ClusterView, MemberChange, MemberView, Reply},
     work_report::WorkReport,
 };
@@ -91,7 +91,7 @@ pub enum Call {
         call: Box<Call>,
     },
     /// Count what became of work in the metrics of the called node, leader or not. A node that does not know the resource refuses it as
-    /// [`Refusal::NotLeader`].
+    /// [`ReplicaError::NotLeader`].
     #[n(8)]
     CountWork(#[n(0)] WorkReport),
 }
@@ -101,20 +101,20 @@ pub enum Call {
 pub struct Wait {
     /// From the first try on; never beyond the call's deadline.
     #[n(0)]
-    pub max_wait: Span,
+    pub max_wait: Nanos,
     /// How much of `max_wait` had passed when this try began. More than `max_wait` counts as `max_wait`.
     #[n(1)]
-    pub waited_for: Span,
+    pub waited_for: Nanos,
 }
 
 impl Wait {
     /// How long it had waited before this try, at most `max_wait`.
-    pub fn before(self) -> Span {
+    pub fn before(self) -> Nanos {
         self.waited_for.min(self.max_wait)
     }
 
     /// How long it may wait from now on.
-    pub fn left(self) -> Span {
+    pub fn left(self) -> Nanos {
         self.max_wait.saturating_sub(self.waited_for)
     }
 }
@@ -160,8 +160,6 @@ impl Call {
             Call::Command { command: Command::Acquire(acquire), .. } => acquire.request_id.is_some(),
             // The client counts its lease from the first try, so a later renewal only errs on the safe side.
             Call::Command { command: Command::Renew(_), .. } => true,
-            // The later one is the longer by the time between them.
-            Call::Command { command: Command::HoldBack(_), .. } => true,
             // The second one finds less to drop.
             Call::Command { command: Command::InvalidateResults(_), .. } => true,
             // The second one finds it removed.
@@ -190,7 +188,7 @@ impl Call {
 
     /// Sets how long the request has waited when its next try begins, `since` after the first one, which ended without a reply.
     /// `first` is the wait of the first try. So the next try takes its place in the queue.
-    pub fn has_waited(&mut self, first: Wait, since: Span) {
+    pub fn has_waited(&mut self, first: Wait, since: Nanos) {
         if let Call::Command { wait: Some(wait), .. } = self.inner_mut() {
             wait.waited_for = first.before() + since;
         }
@@ -213,13 +211,13 @@ impl Call {
     }
 
     /// The rules without which members would not understand it.
-    pub fn needed_rules(&self) -> Rules {
+    pub fn needed_rules(&self) -> LogVersion {
         match self {
             Call::Command { command, .. } => command.needed_rules(),
-            Call::MoveMember(_) => Rules::MEMBERS_MOVE,
-            Call::OfToken { call, .. } => call.needed_rules().max(Rules::TOKENS),
-            Call::Query(Query::History { .. }) => Rules::HISTORY,
-            _ => Rules::FIRST,
+            Call::MoveMember(_) => LogVersion::MEMBERS_MOVE,
+            Call::OfToken { call, .. } => call.needed_rules().max(LogVersion::TOKENS),
+            Call::Query(Query::History { .. }) => LogVersion::HISTORY,
+            _ => LogVersion::FIRST,
         }
     }
 
@@ -307,9 +305,9 @@ pub enum Query {
     #[n(5)]
     Estimate(#[n(0)] Work),
     /// The feedback rules of a resource: how it heeds the answers to its vendor calls. Any node answers for what it knows, and refuses the
-    /// rest as [`Refusal::NotLeader`]; the leader answers always.
+    /// rest as [`ReplicaError::NotLeader`]; the leader answers always.
     #[n(6)]
-    FeedbackRulesHere(#[n(0)] Called),
+    FeedbackRulesHere(#[n(0)] CallTarget),
     /// What the fleet did to its vendors.
     #[n(7)]
     History {

@@ -2,7 +2,7 @@
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{
-    ClusterTime, CommandOutcome, CommandResult, FeedbackRules, PermitId, ResourceUsage, Rules, Span,
+    ClusterTime, CommandOutcome, CommandResult, FeedbackRules, LogVersion, Nanos, PermitId, ResourceUsage,
     StoredResource, WorkEstimate, WorkRejection,
 };
 
@@ -24,7 +24,7 @@ pub enum Reply {
         /// How long the request waited for its turn and, before that, for a leader. Earlier tries count too. Zero if it was decided at
         /// once.
         #[cbor(n(1), default)]
-        waited: Span,
+        waited: Nanos,
     },
     /// To [`Query::Resource`](super::Query::Resource).
     #[n(1)]
@@ -65,7 +65,7 @@ pub enum Reply {
 /// The answer to what was decided at once.
 impl From<CommandResult> for Reply {
     fn from(answer: CommandResult) -> Reply {
-        Reply::Command { result: Box::new(answer), waited: Span::ZERO }
+        Reply::Command { result: Box::new(answer), waited: Nanos::ZERO }
     }
 }
 
@@ -134,7 +134,7 @@ pub struct ClusterView {
     pub members: Vec<MemberView>,
     /// The rules that the log follows.
     #[cbor(n(8), default)]
-    pub rules: Rules,
+    pub rules: LogVersion,
 }
 
 /// One member as a node sees it.
@@ -154,5 +154,5 @@ pub struct MemberView {
     pub matched_index: u64,
     /// The highest rules that it knows; `None` if it has not said so.
     #[n(4)]
-    pub rules: Option<Rules>,
+    pub rules: Option<LogVersion>,
 }

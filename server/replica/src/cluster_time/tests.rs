@@ -9,7 +9,7 @@ const VOTERS: &[NodeId] = &[1, 2, 3];
 const DAY_MS: i64 = 86_400_000;
 
 fn at(monotonic_ms: u64, wall_ms: i64) -> ClockReading {
-    ClockReading { monotonic: Span::from_millis(monotonic_ms), wall: WallTime(wall_ms * 1_000_000) }
+    ClockReading { monotonic: Nanos::from_millis(monotonic_ms), wall: WallTime(wall_ms * 1_000_000) }
 }
 
 /// Records a peer's clock that was read without delay.
@@ -83,7 +83,7 @@ fn a_clock_that_was_heard_of_late_creates_no_time_beside_a_wrong_one() {
         let mut clock = ClusterClock::new(1);
         clock.follow(present(state(400, 9_900), at(97_000, 9_900)));
         let now = at(100_000, 10_000 - DAY_MS);
-        clock.record_peer(3, WallTime(10_000 * 1_000_000), since_ms.map(Span::from_millis), now);
+        clock.record_peer(3, WallTime(10_000 * 1_000_000), since_ms.map(Nanos::from_millis), now);
         // A reading without an echoed moment has no upper bound, and does not count.
         let wall_at_most = clock.resume(state(400, 9_900), WallTime(0), VOTERS, now);
         assert_eq!(wall_at_most, wall_ms.map(|wall_ms| state(0, wall_ms).wall), "{since_ms:?}");
@@ -99,17 +99,17 @@ fn time_goes_on_from_the_last_entry_of_a_leader_that_lagged() {
     let entry = |term| Stamped {
         state: state(1_200, 11_000),
         term: Some(term),
-        before: Span::from_millis(1_140),
+        before: Nanos::from_millis(1_140),
         is_present: false,
     };
     clock.follow(entry(3));
     assert_eq!(clock.stamp(state(1_200, 11_000), VOTERS, at(1_200, 11_100)).cluster, state(1_260, 0).cluster);
     // The same entry arrives again, late: the time that has passed since then counts.
-    clock.follow(Stamped { before: Span::from_millis(1_200), ..entry(3) });
+    clock.follow(Stamped { before: Nanos::from_millis(1_200), ..entry(3) });
     let stamp = clock.stamp(state(1_200, 11_000), VOTERS, at(1_200, 11_100));
-    assert_eq!(stamp.cluster, state(1_200, 0).cluster + Span(59_940_000), "60 ms, but for the drift");
+    assert_eq!(stamp.cluster, state(1_200, 0).cluster + Nanos(59_940_000), "60 ms, but for the drift");
     // A snapshot does not contain the term of the leader that stamped it.
-    clock.follow(Stamped { before: Span::from_millis(1_150), term: None, ..entry(3) });
+    clock.follow(Stamped { before: Nanos::from_millis(1_150), term: None, ..entry(3) });
     assert_eq!(clock.stamp(state(1_200, 11_000), VOTERS, at(1_200, 11_100)).cluster, state(1_250, 0).cluster);
 }
 
@@ -122,7 +122,7 @@ fn clocks_that_have_drifted_apart_create_no_time() {
     let granted = Stamped { is_present: false, ..present(state(leaders_ms, 0), at(own_ms, 0)) };
     clock.follow(granted);
     let later = clock.stamp(granted.state, VOTERS, at(own_ms + 1_500, 0));
-    assert_eq!(later.cluster.since(granted.state.cluster), Span::from_millis(1_500));
+    assert_eq!(later.cluster.since(granted.state.cluster), Nanos::from_millis(1_500));
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_node_that_was_away_catches_up_with_time_as_with_entries() {
     // A new leader's entries of two hours arrive at once.
     for minute in 1..=120 {
         let cluster_ms = minute * 60_000;
-        let arrived = Span::from_millis(7_200_500 + minute);
+        let arrived = Nanos::from_millis(7_200_500 + minute);
         let entry =
             Stamped { state: state(cluster_ms, 0), term: Some(3), before: arrived, is_present: false };
         clock.follow(entry);
@@ -175,7 +175,7 @@ fn what_is_overtaken_takes_nothing_away_from_what_is_known() {
     let mut clock = ClusterClock::new(1);
     let wrong = 10_000 - DAY_MS;
     record(&mut clock, 2, 70_000, at(50, wrong));
-    for since in [None, Some(Span::from_millis(20))] {
+    for since in [None, Some(Nanos::from_millis(20))] {
         clock.record_peer(2, state(0, 69_000).wall, since, at(60, wrong));
     }
     let wall_at_most = clock.resume(state(500, 10_000), state(0, 10_000).wall, VOTERS, at(70, wrong));

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use foldhash::{HashMap, HashMapExt};
 use tollgate_limiter::{
-    Acquire, CallOutcome, CommandOutcome, CommandResult, Denial, Grant, Label, LimitName, PermitId,
-    ResourceName, Span,
+    Acquire, CallOutcome, CommandOutcome, CommandResult, Denial, Grant, Label, LimitName, Nanos, PermitId,
+    ResourceName,
 };
 
 use crate::{
@@ -48,11 +48,11 @@ struct ResourceCounts {
     by_consumer: HashMap<Label, CachedCount>,
     unknown_operations: CachedCount,
     /// When the last unknown operation was logged.
-    unknown_logged_at: Option<Span>,
+    unknown_logged_at: Option<Nanos>,
 }
 
 /// The time between two warnings of unknown operations of one resource: a misspelt one may be called a thousand times a second.
-const WARNINGS_APART: Span = Span::from_secs(60);
+const WARNINGS_APART: Nanos = Nanos::from_secs(60);
 
 struct DenialCount {
     limit: Option<LimitName>,
@@ -66,7 +66,7 @@ impl Counts {
     }
 
     /// Counts the answer to a command, and how long the command waited.
-    pub fn count(&mut self, answer: &CommandResult, waited: Span, about: &About) {
+    pub fn count(&mut self, answer: &CommandResult, waited: Nanos, about: &About) {
         if !waited.is_zero() {
             self.observe_wait(wait_label(answer), waited);
         }
@@ -84,7 +84,7 @@ impl Counts {
         }
     }
 
-    fn count_grant(&mut self, grant: &Grant, waited: Span, acquire: &Acquire, about: &About) {
+    fn count_grant(&mut self, grant: &Grant, waited: Nanos, acquire: &Acquire, about: &About) {
         let Some(resource) = about.resource(grant.alternative) else { return };
         let (metrics, of) = self.of(resource);
         add(&mut of.grants, &metrics.grants, || ResourceLabels::of(resource), 1);
@@ -163,7 +163,7 @@ impl Counts {
     }
 
     /// Counts a call with an unknown operation. Returns whether it is to be logged.
-    pub fn count_unknown_operation(&mut self, resource: &ResourceName, now: Span) -> bool {
+    pub fn count_unknown_operation(&mut self, resource: &ResourceName, now: Nanos) -> bool {
         let (metrics, of) = self.of(resource);
         add(&mut of.unknown_operations, &metrics.unknown_operations, || ResourceLabels::of(resource), 1);
         let is_due = of.unknown_logged_at.is_none_or(|at| now.saturating_sub(at) >= WARNINGS_APART);
@@ -212,7 +212,7 @@ impl Counts {
     }
 
     /// Observes how long a wait took that has ended.
-    pub fn observe_wait(&self, outcome: &'static str, waited: Span) {
+    pub fn observe_wait(&self, outcome: &'static str, waited: Nanos) {
         self.metrics.wait_seconds.get_or_create(&WaitLabels { outcome }).observe(seconds(waited));
     }
 }
@@ -224,7 +224,7 @@ fn add<L: Labels>(cached: &mut CachedCount, series: &Series<L>, labels: impl FnO
     }
 }
 
-fn seconds(span: Span) -> f64 {
+fn seconds(span: Nanos) -> f64 {
     span.as_nanos() as f64 / 1e9
 }
 
@@ -243,7 +243,7 @@ mod tests {
 
     use super::*;
 
-    fn call(permit: Option<u64>, outcome: CallOutcome, held_for: Option<Span>) -> EndedVendorCall {
+    fn call(permit: Option<u64>, outcome: CallOutcome, held_for: Option<Nanos>) -> EndedVendorCall {
         let resource = ResourceName::new("acme").unwrap();
         EndedVendorCall { resource, permit: permit.map(PermitId), outcome, held_for }
     }
@@ -252,7 +252,7 @@ mod tests {
     fn a_call_counts_once_whoever_tells_of_it() {
         let mut registry = Registry::default();
         let mut counts = Counts::new(Metrics::new(&mut registry));
-        let held = Some(Span::from_secs(2));
+        let held = Some(Nanos::from_secs(2));
         // Reported twice, then released.
         counts.count_call(&call(Some(1), CallOutcome::Throttled, None));
         counts.count_call(&call(Some(1), CallOutcome::Throttled, None));
@@ -317,7 +317,7 @@ mod tests {
         let mut registry = Registry::default();
         let mut counts = Counts::new(Metrics::new(&mut registry));
         let (one, other) = (ResourceName::new("one").unwrap(), ResourceName::new("other").unwrap());
-        let mut is_logged = |resource, at| counts.count_unknown_operation(resource, Span::from_secs(at));
+        let mut is_logged = |resource, at| counts.count_unknown_operation(resource, Nanos::from_secs(at));
         assert!(is_logged(&one, 5) && !is_logged(&one, 5) && !is_logged(&one, 64));
         assert!(is_logged(&other, 64));
         assert!(is_logged(&one, 65) && !is_logged(&one, 66));

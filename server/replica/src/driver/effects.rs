@@ -12,7 +12,7 @@ use crate::{clock, metrics::Metrics, storage::snapshot_file::SnapshotFiles};
 
 use super::{
     super::{
-        call::{Refusal, Reply},
+        call::{ReplicaError, Reply},
         fatal::Fatal,
         handle::Status,
         log_writer::Stored,
@@ -88,7 +88,7 @@ impl Effects {
                     Ok(Reply::Command { result: answer, waited }) => {
                         self.counts.count(answer, *waited, &about)
                     }
-                    Err(Refusal::QueueFull { .. }) => self.counts.count_queue_full(&about),
+                    Err(ReplicaError::QueueFull { .. }) => self.counts.count_queue_full(&about),
                     _ => {}
                 }
                 if let Some(Ok(reply)) = caller.send(result)

@@ -3,7 +3,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use tollgate_limiter::{CircuitChange, CircuitState, CircuitStatus, Label, ResourceName, Rules};
+use tollgate_limiter::{CircuitChange, CircuitState, CircuitStatus, Label, LogVersion, ResourceName};
 use tracing::{
     field::{debug, display},
     info, warn,
@@ -17,7 +17,7 @@ enum StatusChange {
     Leads { here: bool, leader: NodeId, term: u64 },
     NobodyLeads { term: u64 },
     Members(Vec<NodeId>),
-    Rules(Rules),
+    LogVersion(LogVersion),
 }
 
 /// Logs what changed between two statuses.
@@ -25,7 +25,7 @@ pub(super) fn log_status_changes(before: &Status, after: &Status) {
     for change in changes(before, after) {
         match change {
             StatusChange::NobodyLeads { .. } => warn!("{change}"),
-            StatusChange::Leads { .. } | StatusChange::Members(_) | StatusChange::Rules(_) => {
+            StatusChange::Leads { .. } | StatusChange::Members(_) | StatusChange::LogVersion(_) => {
                 info!("{change}")
             }
         }
@@ -63,7 +63,7 @@ fn changes(before: &Status, after: &Status) -> Vec<StatusChange> {
         found.push(StatusChange::Members(after.members.by_id.keys().copied().collect()));
     }
     if before.rules != after.rules {
-        found.push(StatusChange::Rules(after.rules));
+        found.push(StatusChange::LogVersion(after.rules));
     }
     // The same node may lead again after an election; that is another leadership.
     let leadership = |status: &Status| status.leader.map(|leader| (leader, status.term));
@@ -89,7 +89,7 @@ impl Display for StatusChange {
             StatusChange::NobodyLeads { term } => {
                 write!(f, "no leader is known in term {term}: nothing is granted until one is elected")
             }
-            StatusChange::Rules(rules) => {
+            StatusChange::LogVersion(rules) => {
                 write!(f, "all members know rules {rules}, and the log follows them")
             }
             StatusChange::Members(ids) => write!(f, "the members are the nodes {ids:?}"),
@@ -143,7 +143,7 @@ mod tests {
             logged(&lost, &leads),
             ["the members are the nodes [1, 4]", "this node (1) leads since term 3"]
         );
-        let upgraded = Status { rules: Rules(2), ..leads.clone() };
+        let upgraded = Status { rules: LogVersion(2), ..leads.clone() };
         assert_eq!(logged(&leads, &upgraded), ["all members know rules 2, and the log follows them"]);
         // Re-elected between two statuses.
         assert_eq!(logged(&leads, &status(Some(1), 4, &[1, 4])), ["this node (1) leads since term 4"]);

@@ -5,15 +5,15 @@ use std::{
     thread,
 };
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
-use super::super::{call::Refusal, replica::Planning, replies::ReplySender};
+use super::super::{call::ReplicaError, replica::Planning, replies::ReplySender};
 
 /// Plans that wait for the thread; beyond it, calls are refused as overload.
 const WAITING_MAX: usize = 32;
 
 /// When a refused caller may try again: most plans take some milliseconds.
-const RETRY_AFTER: Span = Span::from_secs(1);
+const RETRY_AFTER: Nanos = Nanos::from_secs(1);
 
 /// Sends plans to the thread, which ends when this value is dropped.
 pub(super) struct Planner {
@@ -39,7 +39,7 @@ impl Planner {
             self.plans.try_send((planning, caller))
         {
             // A caller that has gone meanwhile needs no reply.
-            let _ = caller.send(Err(Refusal::Overloaded { retry_after: RETRY_AFTER }));
+            let _ = caller.send(Err(ReplicaError::Overloaded { retry_after: RETRY_AFTER }));
         }
     }
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use tokio::sync::mpsc::UnboundedSender;
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 use crate::{clock, log_writer::Stored, machine::Machine, storage::snapshot_file::SnapshotFiles};
 
@@ -25,10 +25,10 @@ use crate::{clock, log_writer::Stored, machine::Machine, storage::snapshot_file:
 const PAUSE_FACTOR: u64 = 9;
 
 /// A tenth of a millisecond. After less work there is no pause, because to fall asleep and to wake takes as long.
-const WORK_MIN: Span = Span(100_000);
+const WORK_MIN: Nanos = Nanos(100_000);
 
 /// The longest pause. On a busy machine, what seems to be long work was mostly waiting for a processor.
-const PAUSE_MAX: Span = Span::from_millis(5);
+const PAUSE_MAX: Nanos = Nanos::from_millis(5);
 
 /// Starts the thread, which sends the result to `reports`. While the snapshot `is_late` the thread does not pause.
 pub(super) fn take(
@@ -53,7 +53,7 @@ pub(super) fn take(
 
 /// Pauses in proportion to the work before.
 struct Throttle {
-    work_began: Span,
+    work_began: Nanos,
     is_late: Arc<AtomicBool>,
 }
 
@@ -67,7 +67,7 @@ impl Throttle {
         if worked < WORK_MIN || self.is_late.load(Ordering::Relaxed) {
             return;
         }
-        let pause = Span(worked.0.saturating_mul(PAUSE_FACTOR)).min(PAUSE_MAX);
+        let pause = Nanos(worked.0.saturating_mul(PAUSE_FACTOR)).min(PAUSE_MAX);
         thread::sleep(Duration::from_nanos(pause.0));
         self.work_began = clock::monotonic();
     }
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(throttle.work_began, began, "a late snapshot does not pause");
         is_late.store(false, Ordering::Relaxed);
         throttle.pause();
-        let least = Span(2 * WORK_MIN.0 + PAUSE_MAX.0.min(2 * WORK_MIN.0 * PAUSE_FACTOR));
+        let least = Nanos(2 * WORK_MIN.0 + PAUSE_MAX.0.min(2 * WORK_MIN.0 * PAUSE_FACTOR));
         assert!(throttle.work_began >= began + least);
     }
 }

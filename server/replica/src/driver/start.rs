@@ -7,7 +7,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 
 use crate::{
     metrics::Metrics,
@@ -50,7 +50,7 @@ pub fn start(
         id: data_dir.identity().node,
         incarnation: data_dir.identity().incarnation,
         snapshot_log_bytes: config.snapshot_log_bytes,
-        rules: Rules::LATEST,
+        rules: LogVersion::LATEST,
         message_bytes: MESSAGE_BYTES,
         seed: None,
     };

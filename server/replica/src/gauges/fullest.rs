@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, fmt};
 
 use prometheus_client::{encoding::DescriptorEncoder, registry::Unit};
-use tollgate_limiter::{CounterFigures, LimitName, ResourceName, Span};
+use tollgate_limiter::{CounterFigures, LimitName, Nanos, ResourceName};
 
 use super::{gauge, seconds};
 use crate::{metrics::OTHERS, series::SERIES_MAX};
@@ -15,7 +15,7 @@ pub(super) struct LimitGauge {
     pub limit: LimitName,
     pub figures: CounterFigures,
     /// How long it takes until all of it is available again; of slots nobody knows.
-    pub period: Option<Span>,
+    pub period: Option<Nanos>,
 }
 
 /// The limits of which the greatest shares are in use. Never has more than twice as many as are shown.
@@ -113,9 +113,9 @@ mod tests {
                 amount: limits,
                 used,
                 available: (limits - used) as i64,
-                full_in: Span::ZERO,
+                full_in: Nanos::ZERO,
                 used_by_others: 0,
-                held_for: Span::ZERO,
+                held_for: Nanos::ZERO,
                 pace: None,
             };
             let (resource, limit) = (ResourceName::new("a").unwrap(), LimitName::new("daily").unwrap());

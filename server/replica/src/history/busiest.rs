@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{ClusterTime, Span};
+use tollgate_limiter::{ClusterTime, Nanos};
 
 /// How long parts keep their names at least: long enough that one that is new and busy has done more by then than the least of the
 /// others in a week. And to find those that did least takes as long as to count hundreds of calls.
-const NAMED_FOR: Span = Span::from_secs(600);
+const NAMED_FOR: Nanos = Nanos::from_secs(600);
 
 /// A part of a whole.
 pub trait Part: Default {

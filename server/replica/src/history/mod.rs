@@ -11,7 +11,7 @@ mod series;
 mod view;
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{CallChange, CallOutcome, ClusterTime, Label, ResourceName, Span};
+use tollgate_limiter::{CallChange, CallOutcome, ClusterTime, Label, Nanos, ResourceName};
 
 use self::{
     busiest::{Busiest, Part},
@@ -24,7 +24,7 @@ pub use self::{
 use crate::entry::QueueLength;
 
 /// How often the log tells how many requests wait, while any do.
-pub const QUEUES_RECORDED_EVERY: Span = Span::from_secs(10);
+pub const QUEUES_RECORDED_EVERY: Nanos = Nanos::from_secs(10);
 
 /// The history. Cloning is cheap: the copies share what neither has changed since.
 #[derive(Clone, Debug, Default, Encode, Decode)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
-use tollgate_limiter::{ClusterTime, Span};
+use tollgate_limiter::{ClusterTime, Nanos};
 
 use super::busiest::Part;
 
@@ -26,11 +26,11 @@ impl Period {
     const ALL: [Period; 3] = [Period::Hour, Period::Day, Period::Week];
 
     /// The time that one point stands for.
-    pub const fn step(self) -> Span {
+    pub const fn step(self) -> Nanos {
         match self {
-            Period::Hour => Span::from_secs(30),
-            Period::Day => Span::from_secs(15 * 60),
-            Period::Week => Span::from_secs(2 * 3600),
+            Period::Hour => Nanos::from_secs(30),
+            Period::Day => Nanos::from_secs(15 * 60),
+            Period::Week => Nanos::from_secs(2 * 3600),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The history as it is read: the counts of one period.
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{Label, ResourceName, ResourcePattern, Span, Stamp, WallTime};
+use tollgate_limiter::{Label, Nanos, ResourceName, ResourcePattern, Stamp, WallTime};
 
 use super::{History, Period, ResourceHistory, series::Series};
 
@@ -13,7 +13,7 @@ pub struct HistoryView {
     pub begins_at: WallTime,
     /// How long a step is. The last one is not over yet.
     #[n(1)]
-    pub step: Span,
+    pub step: Nanos,
     /// How many steps there are.
     #[n(2)]
     pub steps: u64,

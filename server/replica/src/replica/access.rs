@@ -7,23 +7,23 @@
 use std::sync::Arc;
 
 use tollgate_limiter::{
-    Acquire, Command, Label, PermitId, Rejection, ResourceName, Token, TokenId, WallTime, seeded_bug,
+    Acquire, Command, CommandError, Label, PermitId, ResourceName, Token, TokenId, WallTime, seeded_bug,
 };
 use tollgate_queue::MAX_WAITERS;
 
 use super::{
-    super::call::{Call, FullQueue, Permission, Query, Refusal, Reply},
+    super::call::{Call, FullQueue, Permission, Query, ReplicaError, Reply},
     Replica,
     waiting::queue_full,
 };
 
 /// The reply to a call that is not carried out.
-type Refused = Box<Result<Reply, Refusal>>;
+type Refused = Box<Result<Reply, ReplicaError>>;
 
 impl<C> Replica<C> {
     /// The call as it is carried out for the bearer of the token, or the reply that it gets instead.
     pub(super) fn allow(&self, id: TokenId, mut call: Call, now: WallTime) -> Result<Call, Refused> {
-        let token = self.valid_token(id, now).ok_or_else(|| Box::new(Err(Refusal::TokenEnded)))?;
+        let token = self.valid_token(id, now).ok_or_else(|| Box::new(Err(ReplicaError::TokenEnded)))?;
         self.check(token, &mut call)?;
         name_token(id, &mut call);
         if call.wait().is_some() {
@@ -70,7 +70,6 @@ impl<C> Replica<C> {
                 | Command::RevokeToken(_)
                 // These three are no calls of clients.
                 | Command::GiveBack(_)
-                | Command::HoldBack(_)
                 | Command::AcquireFrom { .. } => check_everywhere(token, Administration),
             },
             Call::Query(query) => match query {
@@ -108,7 +107,7 @@ impl<C> Replica<C> {
         let is_own = seeded_bug!("foreign-permits-are-reached")
             || token.covers_everything() && token.consumers.is_empty()
             || self.granted_for(permit).is_some_and(|of| is_covered(token, of));
-        if is_own { Ok(()) } else { Err(Box::new(Ok(Err(Rejection::PermitEnded).into()))) }
+        if is_own { Ok(()) } else { Err(Box::new(Ok(Err(CommandError::PermitEnded).into()))) }
     }
 
     /// The resource and the consumer of a permit, also if it was released lately.
@@ -173,5 +172,5 @@ fn check_everywhere(token: &Token, permission: Permission) -> Result<(), Refused
 }
 
 fn not_permitted(permission: Permission, on: &str) -> Refused {
-    Box::new(Err(Refusal::NotPermitted { permission, on: on.to_owned() }))
+    Box::new(Err(ReplicaError::NotPermitted { permission, on: on.to_owned() }))
 }

@@ -7,7 +7,7 @@ use raft::{
     StateRole,
     eraftpb::{ConfChangeV2, EntryType},
 };
-use tollgate_limiter::{Command, CommandResult, ResourceName, Span, seeded_bug};
+use tollgate_limiter::{Command, CommandResult, Nanos, ResourceName, seeded_bug};
 
 use crate::clock::ClockReading;
 
@@ -61,7 +61,7 @@ impl<C> Replica<C> {
         &mut self,
         position: (u64, u64),
         data: &[u8],
-        arrived_at: Span,
+        arrived_at: Nanos,
         now: ClockReading,
     ) -> Result<(), Fatal> {
         let (index, term) = position;
@@ -142,7 +142,7 @@ impl<C> Replica<C> {
         registered: Vec<Registered>,
         now: ClockReading,
     ) {
-        let after = Span(now.monotonic.0.saturating_sub(proposal.proposed_at.0));
+        let after = Nanos(now.monotonic.0.saturating_sub(proposal.proposed_at.0));
         self.effects.push(Effect::Committed { commands: answers.len() as u64, after });
         if let Some(leadership) = &mut self.leadership {
             leadership.waiters.recheck();

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use raft::eraftpb::Message;
-use tollgate_limiter::{Acquire, CallOutcome, CircuitChange, Command, Label, PermitId, ResourceName, Span};
+use tollgate_limiter::{Acquire, CallOutcome, CircuitChange, Command, Label, Nanos, PermitId, ResourceName};
 
 use crate::storage::WriteBatch;
 
 use super::super::{
-    call::{CallNumber, PendingCall, Refusal, Reply, WorkReport},
+    call::{CallNumber, PendingCall, ReplicaError, Reply, WorkReport},
     handle::PeerEvent,
     machine::Machine,
     members::Members,
@@ -69,7 +69,7 @@ pub enum Effect<C> {
         /// Who receives it.
         caller: C,
         /// The reply itself.
-        result: Result<Reply, Refusal>,
+        result: Result<Reply, ReplicaError>,
         /// What the call was about, for the metrics.
         about: About,
     },
@@ -82,14 +82,14 @@ pub enum Effect<C> {
     /// A request was cancelled while it waited for its turn.
     GaveUp {
         /// How long it had waited.
-        after: Span,
+        after: Nanos,
     },
     /// An entry of this leader was applied.
     Committed {
         /// How many commands it has.
         commands: u64,
         /// The time since its proposal.
-        after: Span,
+        after: Nanos,
     },
     /// An entry removed a resource, or a snapshot from the leader that has replaced the state lacks it.
     ResourceGone(ResourceName),
@@ -129,7 +129,7 @@ pub struct EndedVendorCall {
     /// How it went.
     pub outcome: CallOutcome,
     /// How long its permit was held, if that was released now.
-    pub held_for: Option<Span>,
+    pub held_for: Option<Nanos>,
 }
 
 /// What a call was about, as far as the metrics distinguish calls.

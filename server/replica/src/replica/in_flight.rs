@@ -11,9 +11,9 @@ const REHEARSED_MAX: usize = 1_024;
 
 /// The commands of an entry that debit a resource, or free its slots: their positions in the entry.
 #[derive(Default)]
-pub(super) struct Claims(BTreeMap<ResourceName, Vec<u32>>);
+pub(super) struct CommandsByResource(BTreeMap<ResourceName, Vec<u32>>);
 
-impl Claims {
+impl CommandsByResource {
     pub fn add(&mut self, resource: &ResourceName, position: usize) {
         // An entry has fewer commands.
         let position = position as u32;

@@ -6,20 +6,20 @@
 use std::collections::VecDeque;
 
 use raft::StateRole;
-use tollgate_limiter::{Command, PermitId, Span, Stamp, WallTime, seeded_bug};
-use tollgate_queue::Moment;
+use tollgate_limiter::{Command, Nanos, PermitId, Stamp, WallTime, seeded_bug};
+use tollgate_queue::QueueTime;
 
 use crate::clock::ClockReading;
 
 use super::{
     super::{
-        call::{Call, MemberChange, MemberRefusal, PendingCall, Refusal, Reply},
+        call::{Call, MemberChange, MemberRefusal, PendingCall, ReplicaError, Reply},
         entry::{Entry, Registration},
         handle::OVERLOADED_RETRY_AFTER,
         members::{Incarnation, NodeId},
     },
     About, Replica,
-    in_flight::Claims,
+    in_flight::CommandsByResource,
     membership::{PendingChange, RequestedRemoval},
     packing::{CommandCaller, Draft, Queued},
     reads::{Read, Reads},
@@ -61,11 +61,11 @@ pub(super) struct Proposal<C> {
     pub index: u64,
     /// The entry itself, so that it can be applied without decoding its bytes in the log.
     pub entry: Entry,
-    pub proposed_at: Span,
+    pub proposed_at: Nanos,
     /// The caller of each command.
     pub callers: Vec<Option<CommandCaller<C>>>,
     /// What it does to resources.
-    pub claims: Claims,
+    pub claims: CommandsByResource,
     /// The caller of each registration.
     pub registration_callers: Vec<Option<C>>,
 }
@@ -123,11 +123,11 @@ impl<C> Replica<C> {
             return self.reply(caller, Err(refusal));
         }
         if self.is_shutting_down {
-            return self.reply(caller, Err(Refusal::ShuttingDown));
+            return self.reply(caller, Err(ReplicaError::ShuttingDown));
         }
         if !self.is_serving() {
             let leader = self.known_leader();
-            return self.reply(caller, Err(Refusal::NotLeader { leader }));
+            return self.reply(caller, Err(ReplicaError::NotLeader { leader }));
         }
         let (allowed, token) = match call {
             Call::OfToken { token, call } => (self.allow(token, *call, now.wall), Some(token)),
@@ -143,13 +143,13 @@ impl<C> Replica<C> {
             Call::Query(query) => leadership.reads.queue(Read::Query(query), caller),
             // A handover writes nothing here, and helps when the disk is full.
             Call::TransferLeadership(to) => self.transfer_leadership(to, caller),
-            _ if self.disk_is_low => self.reply(caller, Err(Refusal::StorageFull)),
+            _ if self.disk_is_low => self.reply(caller, Err(ReplicaError::StorageFull)),
             Call::Command { command: Command::Release(release), .. }
                 if seeded_bug!("release-answered-on-arrival") =>
             {
                 leadership.queue.push_back(Queued::of_the_leader(Command::Release(release)));
-                let answer = Ok(tollgate_limiter::CommandOutcome::Released(Span::ZERO));
-                self.reply(caller, Ok(Reply::Command { result: Box::new(answer), waited: Span::ZERO }));
+                let answer = Ok(tollgate_limiter::CommandOutcome::Released(Nanos::ZERO));
+                self.reply(caller, Ok(Reply::Command { result: Box::new(answer), waited: Nanos::ZERO }));
             }
             Call::Command { command, attempt, wait } => {
                 let patience = wait.map(|wait| Patience::begin(wait, now.monotonic));
@@ -160,7 +160,7 @@ impl<C> Replica<C> {
                 leadership.queue.push_back(Queued { command, attempt, caller });
             }
             // The call of a token was taken out of it, and work was counted.
-            Call::OfToken { .. } | Call::CountWork(_) => self.reply(caller, Err(Refusal::TokenEnded)),
+            Call::OfToken { .. } | Call::CountWork(_) => self.reply(caller, Err(ReplicaError::TokenEnded)),
             Call::AddMember(member) => self.add_member(member, caller),
             Call::MoveMember(member) => self.move_member(member, caller),
             Call::RemoveMember(id) => self.remove_member(id, caller),
@@ -189,18 +189,18 @@ impl<C> Replica<C> {
         let is_held_back =
             self.should_batch() || self.handover.is_some() || self.node.raft.lead_transferee.is_some();
         let Some(leadership) = &mut self.leadership else { return };
-        leadership.waiters.queue.set_now(Moment { monotonic: now.monotonic, stamp });
+        leadership.waiters.queue.set_now(QueueTime { monotonic: now.monotonic, stamp });
         if !leadership.is_established || !leadership.has_work(now) {
             return;
         }
         let Some(wall_at_most) = wall_at_most.filter(|_| !is_held_back) else { return self.end_waits(now) };
-        self.catch_up(Moment { monotonic: now.monotonic, stamp }, wall_at_most);
+        self.catch_up(QueueTime { monotonic: now.monotonic, stamp }, wall_at_most);
         let draft = self.pack(now, stamp);
-        self.propose_entry(draft, Moment { monotonic: now.monotonic, stamp }, wall_at_most);
+        self.propose_entry(draft, QueueTime { monotonic: now.monotonic, stamp }, wall_at_most);
     }
 
     /// Proposes a draft as of this moment, with the registrations that wait, unless there is nothing to propose.
-    pub(super) fn propose_entry(&mut self, draft: Draft<C>, moment: Moment, wall_at_most: WallTime) {
+    pub(super) fn propose_entry(&mut self, draft: Draft<C>, moment: QueueTime, wall_at_most: WallTime) {
         let Draft { mut entry, callers, claims, .. } = draft;
         let (rules, stamp) = (self.common_rules(), moment.stamp);
         entry.record_queue_lengths(self.queue_lengths_due(rules, stamp.cluster));
@@ -243,9 +243,9 @@ impl<C> Replica<C> {
     fn drop_proposal(
         &mut self,
         callers: Vec<Option<CommandCaller<C>>>,
-        claims: &Claims,
+        claims: &CommandsByResource,
         registration_callers: Vec<Option<C>>,
-        moment: Moment,
+        moment: QueueTime,
     ) {
         if let Some(leadership) = &mut self.leadership {
             claims.resources().for_each(|resource| leadership.waiters.queue.touched(resource));
@@ -265,7 +265,7 @@ impl<C> Replica<C> {
             }
         }
         for caller in refused {
-            self.reply(caller, Err(Refusal::Overloaded { retry_after: OVERLOADED_RETRY_AFTER }));
+            self.reply(caller, Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER }));
         }
     }
 
@@ -342,20 +342,20 @@ impl<C> Replica<C> {
         let not_proposed =
             not_proposed.chain(lost.registrations.into_iter().filter_map(|(_, caller)| caller));
         for caller in not_proposed {
-            self.reply(caller, Err(Refusal::NotLeader { leader }));
+            self.reply(caller, Err(ReplicaError::NotLeader { leader }));
         }
         for Proposal { callers, registration_callers, .. } in lost.proposals {
             let callers = callers.into_iter().flatten().map(|command| command.caller.reply_to);
             for caller in callers.chain(registration_callers.into_iter().flatten()) {
                 let refusal = match seeded_bug!("unknown-is-told-as-definite") {
-                    true => Refusal::NotLeader { leader },
-                    false => Refusal::OutcomeUnknown,
+                    true => ReplicaError::NotLeader { leader },
+                    false => ReplicaError::OutcomeUnknown,
                 };
                 self.reply(caller, Err(refusal));
             }
         }
         if let Some(caller) = lost.change.and_then(|change| change.caller) {
-            self.reply(caller, Err(Refusal::OutcomeUnknown));
+            self.reply(caller, Err(ReplicaError::OutcomeUnknown));
         }
     }
 }

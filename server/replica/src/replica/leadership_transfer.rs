@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::{
     super::{
-        call::{MemberChange, MemberRefusal, Refusal, Reply},
+        call::{MemberChange, MemberRefusal, ReplicaError, Reply},
         members::NodeId,
     },
     ELECTION_TICKS, Effect, Replica,
@@ -143,7 +143,7 @@ impl<C> Replica<C> {
                 } else if leader != INVALID_ID {
                     Ok(Reply::Changed(Err(MemberRefusal::TransferTimedOut(to))))
                 } else {
-                    Err(Refusal::OutcomeUnknown)
+                    Err(ReplicaError::OutcomeUnknown)
                 };
                 self.reply(caller, result);
             }
@@ -152,7 +152,7 @@ impl<C> Replica<C> {
             }
             Purpose::Removal(caller) => {
                 let leader = self.known_leader();
-                self.reply(caller, Err(Refusal::NotLeader { leader }));
+                self.reply(caller, Err(ReplicaError::NotLeader { leader }));
             }
             Purpose::LowDisk if leads => {
                 warn!(to, "the disk is low, and leadership could not be handed over")

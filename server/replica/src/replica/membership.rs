@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::{
     super::{
-        call::{MemberChange, MemberRefusal, Refusal, Reply},
+        call::{MemberChange, MemberRefusal, ReplicaError, Reply},
         entry::{Change, encode},
         members::{Member, NodeId},
     },
@@ -222,7 +222,7 @@ impl<C> Replica<C> {
             Change::Promote(_) => None,
         };
         let result = changed.map(|changed| Reply::Changed(Ok(changed)));
-        self.reply(caller, result.ok_or(Refusal::OutcomeUnknown));
+        self.reply(caller, result.ok_or(ReplicaError::OutcomeUnknown));
     }
 
     fn detect_change_in_force(&mut self, index: u64) {

@@ -27,7 +27,7 @@
 //! * [`view`]: the status of the replica for the rest of the node.
 //! * [`apply_observer`]: lets a simulation observe every entry that is applied.
 //!
-//! **Invariant:** a definite refusal ([`Refusal::NotLeader`] and the like) is given only for what cannot take effect.
+//! **Invariant:** a definite refusal ([`ReplicaError::NotLeader`] and the like) is given only for what cannot take effect.
 //! **Invariant:** a leader replies to nothing before it has applied the first entry of its own term.
 
 mod access;
@@ -64,7 +64,7 @@ use raft::{
     RawNode, SnapshotStatus, StateRole,
     eraftpb::{Entry as RaftEntry, Message},
 };
-use tollgate_limiter::{CommandResult, Rules, Span, Stamp, seeded_bug};
+use tollgate_limiter::{CommandResult, LogVersion, Nanos, Stamp, seeded_bug};
 
 use crate::{
     clock::ClockReading,
@@ -82,7 +82,7 @@ use self::{
     releases::Releases, snapshots::Snapshots,
 };
 use super::{
-    call::{Refusal, Reply},
+    call::{ReplicaError, Reply},
     cluster_time::ClusterClock,
     digests::Digests,
     fatal::Fatal,
@@ -93,7 +93,7 @@ use super::{
 };
 
 /// How long a tick is, unless the election timeout is configured.
-pub const TICK: Span = Span::from_millis(50);
+pub const TICK: Nanos = Nanos::from_millis(50);
 
 /// Ticks without a leader before a node stands for election: from here to twice as many, at random.
 pub const ELECTION_TICKS: usize = 10;
@@ -129,8 +129,8 @@ pub struct ReplicaConfig {
     pub incarnation: Incarnation,
     /// Bytes of log after which a snapshot is taken and the log is cut.
     pub snapshot_log_bytes: u64,
-    /// The highest rules that this node knows: [`Rules::LATEST`], but for a simulated node of an earlier version.
-    pub rules: Rules,
+    /// The highest rules that this node knows: [`LogVersion::LATEST`], but for a simulated node of an earlier version.
+    pub rules: LogVersion,
     /// Bytes of entries that go into one message; a larger entry goes alone. [`MESSAGE_BYTES`] on a real node.
     pub message_bytes: u64,
     /// With a seed, election timeouts are a function of it, the node and the term; otherwise they are random.
@@ -145,7 +145,7 @@ struct PeerState {
     /// Whether its disk had room at its last beat. Before the first beat that is unknown, and counts as no room.
     has_disk_room: bool,
     /// The highest rules that it knows, once it has said so.
-    rules: Option<Rules>,
+    rules: Option<LogVersion>,
 }
 
 /// One node's part of the group.
@@ -393,7 +393,7 @@ impl<C> Replica<C> {
         self.node.raft.set_randomized_election_timeout(ELECTION_TICKS + drawn as usize);
     }
 
-    fn reply(&mut self, caller: C, result: Result<Reply, Refusal>) {
+    fn reply(&mut self, caller: C, result: Result<Reply, ReplicaError>) {
         self.effects.push(Effect::Reply { caller, result, about: About::Other });
     }
 }

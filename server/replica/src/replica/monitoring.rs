@@ -1,7 +1,7 @@
 //! What monitoring reads of a replica.
 
 use tollgate_limiter::{ResourceName, ResourcesCopy};
-use tollgate_queue::{Moment, WaitingByPriority};
+use tollgate_queue::{QueueTime, WaitingByPriority};
 
 use crate::clock::ClockReading;
 
@@ -20,7 +20,7 @@ impl<C> Replica<C> {
     /// The figures as they are now.
     pub fn figures(&self, now: ClockReading) -> Figures {
         let stamp = self.stamp(now);
-        let moment = Moment { monotonic: now.monotonic, stamp };
+        let moment = QueueTime { monotonic: now.monotonic, stamp };
         let queues =
             self.leadership.iter().flat_map(|leadership| leadership.waiters.queue.by_priority(moment));
         Figures {

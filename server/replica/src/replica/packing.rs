@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use tollgate_limiter::{
-    Acquire, Command, CommandOutcome, CommandResult, PermitId, ResourceName, Span, Stamp, seeded_bug,
+    Acquire, Command, CommandOutcome, CommandResult, Nanos, PermitId, ResourceName, Stamp, seeded_bug,
     state::READ_AHEAD,
 };
-use tollgate_queue::Moment;
+use tollgate_queue::QueueTime;
 
 use crate::clock::ClockReading;
 
@@ -19,7 +19,7 @@ use super::{
         entry::{COMMANDS_MAX, EntryBuilder},
     },
     About, Effect, Replica,
-    in_flight::Claims,
+    in_flight::CommandsByResource,
     waiters::WaitingCaller,
 };
 
@@ -51,7 +51,7 @@ pub(super) struct CommandCaller<C> {
     /// The permit, if this is a release that the client may have sent before.
     pub released_again: Option<PermitId>,
     /// How long it had waited for its turn when it was proposed.
-    pub waited: Span,
+    pub waited: Nanos,
     pub caller: WaitingCaller<C>,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Draft<C> {
     /// The caller of each command.
     pub callers: Vec<Option<CommandCaller<C>>>,
     /// What it does to resources.
-    pub claims: Claims,
+    pub claims: CommandsByResource,
     /// The last request that the applied state did not refuse. While an entry is packed neither the state nor the time changes, so
     /// the same request would not be refused if it came again.
     passed: Option<Arc<Acquire>>,
@@ -70,7 +70,7 @@ pub(super) struct Draft<C> {
 impl<C> Draft<C> {
     pub fn with_room(commands: usize) -> Draft<C> {
         let (entry, callers) = (EntryBuilder::with_room(commands), Vec::with_capacity(commands));
-        Draft { entry, callers, claims: Claims::default(), passed: None }
+        Draft { entry, callers, claims: CommandsByResource::default(), passed: None }
     }
 
     /// Adds anything but an acquire.
@@ -80,7 +80,7 @@ impl<C> Draft<C> {
             Command::Release(release) if attempt > 1 => Some(release.permit),
             _ => None,
         };
-        let command_caller = |caller| CommandCaller { about, released_again, waited: Span::ZERO, caller };
+        let command_caller = |caller| CommandCaller { about, released_again, waited: Nanos::ZERO, caller };
         self.callers.push(caller.map(command_caller));
         self.entry.push(command);
     }
@@ -90,7 +90,7 @@ impl<C> Draft<C> {
         &mut self,
         acquire: Arc<Acquire>,
         alternative: Option<u32>,
-        waited: Span,
+        waited: Nanos,
         caller: WaitingCaller<C>,
     ) {
         let position = self.entry.commands().len();
@@ -112,7 +112,7 @@ pub(super) fn named(acquire: &Acquire) -> impl Iterator<Item = &ResourceName> {
 impl<C> Replica<C> {
     /// Takes commands from the queue until the entry is full, then the waiting requests whose turn it is.
     pub(super) fn pack(&mut self, now: ClockReading, stamp: Stamp) -> Draft<C> {
-        let moment = Moment { monotonic: now.monotonic, stamp };
+        let moment = QueueTime { monotonic: now.monotonic, stamp };
         let queued = self.leadership.as_ref().map_or(0, |leadership| leadership.queue.len());
         let mut draft = Draft::with_room(queued.min(COMMANDS_MAX as usize));
         self.decide_retries(moment, &mut draft);
@@ -131,7 +131,7 @@ impl<C> Replica<C> {
         draft
     }
 
-    fn pack_command(&mut self, queued: Queued<C>, moment: Moment, draft: &mut Draft<C>) {
+    fn pack_command(&mut self, queued: Queued<C>, moment: QueueTime, draft: &mut Draft<C>) {
         let Queued { command, attempt, caller } = queued;
         match (command, caller) {
             (Command::Acquire(acquire), Some(caller)) => {
@@ -144,7 +144,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn decide(&mut self, request: Request<C>, moment: Moment, draft: &mut Draft<C>) {
+    fn decide(&mut self, request: Request<C>, moment: QueueTime, draft: &mut Draft<C>) {
         let Some(leadership) = &mut self.leadership else { return };
         let waiters = &mut leadership.waiters;
         if !waiters.is_expected(&request.caller) {
@@ -167,7 +167,7 @@ impl<C> Replica<C> {
     }
 
     /// Decides retries by the applied state, as soon as it contains everything that was proposed before they arrived.
-    fn decide_retries(&mut self, moment: Moment, draft: &mut Draft<C>) {
+    fn decide_retries(&mut self, moment: QueueTime, draft: &mut Draft<C>) {
         while !draft.entry.is_full()
             && let Some(leadership) = &mut self.leadership
             && let Some(request) = leadership.take_retry(self.machine.index())
@@ -195,7 +195,7 @@ impl<C> Replica<C> {
         &mut self,
         request: Request<C>,
         others_wait: bool,
-        moment: Moment,
+        moment: QueueTime,
         draft: &mut Draft<C>,
     ) {
         let has_passed = draft.passed.as_ref().is_some_and(|passed| Arc::ptr_eq(passed, &request.acquire));
@@ -222,7 +222,7 @@ impl<C> Replica<C> {
         &mut self,
         caller: WaitingCaller<C>,
         answer: Box<CommandResult>,
-        waited: Span,
+        waited: Nanos,
         about: About,
     ) {
         if let Some(leadership) = &mut self.leadership {

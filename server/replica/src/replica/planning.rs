@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use tollgate_limiter::{Ahead, Limiter, Priority, Stamp, Work};
-use tollgate_queue::{ConsumerWaiting, Moment};
+use tollgate_queue::{ConsumerWaiting, QueueTime};
 
 use super::{super::call::Reply, Effect, Replica};
 
@@ -26,14 +26,14 @@ impl Planning {
 
 impl<C> Replica<C> {
     /// Requests a plan on the state as it is now.
-    pub(super) fn plan(&mut self, work: Work, moment: Moment, caller: C) {
+    pub(super) fn plan(&mut self, work: Work, moment: QueueTime, caller: C) {
         let limiter = self.machine.limiter().clone();
         let ahead = self.waiting_ahead(&work, moment);
         let planning = Box::new(Planning { limiter, stamp: moment.stamp, work, ahead });
         self.effects.push(Effect::Plan { planning, caller });
     }
 
-    fn waiting_ahead(&self, work: &Work, moment: Moment) -> Vec<Ahead> {
+    fn waiting_ahead(&self, work: &Work, moment: QueueTime) -> Vec<Ahead> {
         let Some(leadership) = &self.leadership else { return Vec::new() };
         let resources: BTreeSet<_> = work.steps.iter().map(|step| &step.resource).collect();
         let mut ahead = Vec::new();

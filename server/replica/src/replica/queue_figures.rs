@@ -1,7 +1,7 @@
 //! The waiting queue's part of a resource's live figures.
 
 use tollgate_limiter::{ConsumerFigures, Limiter, ResourceUsage};
-use tollgate_queue::{ConsumerWaiting, Moment};
+use tollgate_queue::{ConsumerWaiting, QueueTime};
 
 use super::Replica;
 
@@ -10,7 +10,7 @@ const CONSUMERS_MAX: usize = 1_000;
 
 impl<C> Replica<C> {
     /// Adds the waiting requests to the limiter's figures.
-    pub(super) fn add_waiting(&self, usage: &mut ResourceUsage, moment: Moment) {
+    pub(super) fn add_waiting(&self, usage: &mut ResourceUsage, moment: QueueTime) {
         let Some(leadership) = &self.leadership else { return };
         let waiting = leadership.waiters.queue.figures(&usage.stored.resource.name, moment);
         usage.waiting = waiting.total;

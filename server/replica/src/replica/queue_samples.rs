@@ -1,6 +1,6 @@
 //! Has the log tell how many requests wait, so that the [history](super::super::history) has it on each node.
 
-use tollgate_limiter::{ClusterTime, Rules};
+use tollgate_limiter::{ClusterTime, LogVersion};
 
 use crate::{clock::ClockReading, entry::QueueLength};
 
@@ -21,9 +21,9 @@ impl<C> Replica<C> {
     }
 
     /// The longest queues, when it is time that an entry tells them, and none on its way does.
-    pub(super) fn queue_lengths_due(&self, rules: Rules, now: ClusterTime) -> Vec<QueueLength> {
+    pub(super) fn queue_lengths_due(&self, rules: LogVersion, now: ClusterTime) -> Vec<QueueLength> {
         let Some(leadership) = &self.leadership else { return Vec::new() };
-        let is_due = rules >= Rules::HISTORY && self.machine.history().wants_queues(now);
+        let is_due = rules >= LogVersion::HISTORY && self.machine.history().wants_queues(now);
         if !is_due || leadership.proposals.iter().any(|proposal| !proposal.entry.queues.is_empty()) {
             return Vec::new();
         }

@@ -8,13 +8,13 @@
 use std::collections::VecDeque;
 
 use raft::ReadState;
-use tollgate_limiter::{Called, FeedbackRules, seeded_bug};
-use tollgate_queue::Moment;
+use tollgate_limiter::{CallTarget, FeedbackRules, seeded_bug};
+use tollgate_queue::QueueTime;
 
 use crate::clock::ClockReading;
 
 use super::{
-    super::call::{Call, Query, Refusal, Reply},
+    super::call::{Call, Query, ReplicaError, Reply},
     Replica,
 };
 
@@ -27,7 +27,7 @@ const HELD_SLOTS_MAX: usize = 10_000;
 /// What is answered once this node is known to lead still.
 pub(super) enum Read {
     Query(Query),
-    Refused(Box<Result<Reply, Refusal>>),
+    Refused(Box<Result<Reply, ReplicaError>>),
 }
 
 /// The reads of one term.
@@ -102,7 +102,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn feedback_rules(&self, called: &Called) -> Option<FeedbackRules> {
+    fn feedback_rules(&self, called: &CallTarget) -> Option<FeedbackRules> {
         self.releases.feedback_rules(called, self.machine.limiter())
     }
 
@@ -126,7 +126,7 @@ impl<C> Replica<C> {
 
     /// Answers the queries of rounds that are confirmed, and whose commit index is applied.
     pub(super) fn answer_reads(&mut self, now: ClockReading) {
-        let moment = Moment { monotonic: now.monotonic, stamp: self.stamp(now) };
+        let moment = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
         let applied = self.machine.index();
         while let Some(reads) = self.leadership.as_mut().and_then(|l| l.reads.take_answerable(applied)) {
             for (read, caller) in reads {
@@ -138,7 +138,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn answer_query(&mut self, query: Query, moment: Moment, caller: C) {
+    fn answer_query(&mut self, query: Query, moment: QueueTime, caller: C) {
         let limiter = self.machine.limiter();
         let stamp = moment.stamp;
         let reply = match query {

@@ -5,8 +5,8 @@
 //! contain it. It changes what a caller is told, never what is decided.
 
 use tollgate_limiter::{
-    Called, Command, CommandOutcome, CommandResult, FeedbackRules, Label, Limiter, PermitId, Rejection,
-    ResourceName, Span,
+    CallTarget, Command, CommandError, CommandOutcome, CommandResult, FeedbackRules, Label, Limiter, Nanos,
+    PermitId, ResourceName,
 };
 
 use super::super::entry::Entry;
@@ -25,7 +25,7 @@ pub(super) struct Releases {
 #[derive(Debug)]
 struct Released {
     permit: PermitId,
-    held_for: Span,
+    held_for: Nanos,
     /// By it feedback is interpreted, calls are counted, and tokens are checked.
     granted_for: Option<GrantedFor>,
 }
@@ -67,17 +67,19 @@ impl Releases {
     /// The reply to a release that repeats an earlier one: that of the earlier one, if that was carried out.
     pub(super) fn reply_to_repetition(&self, permit: PermitId, answer: CommandResult) -> CommandResult {
         match (&answer, self.find(permit)) {
-            (Err(Rejection::PermitEnded), Some(released)) => Ok(CommandOutcome::Released(released.held_for)),
+            (Err(CommandError::PermitEnded), Some(released)) => {
+                Ok(CommandOutcome::Released(released.held_for))
+            }
             _ => answer,
         }
     }
 
     /// The rules for feedback on a call, also if its permit was released lately.
-    pub(super) fn feedback_rules(&self, called: &Called, limiter: &Limiter) -> Option<FeedbackRules> {
+    pub(super) fn feedback_rules(&self, called: &CallTarget, limiter: &Limiter) -> Option<FeedbackRules> {
         let of_released = || {
-            let Called::With(permit) = called else { return None };
+            let CallTarget::With(permit) = called else { return None };
             let (resource, _) = self.find(*permit)?.granted_for.clone()?;
-            limiter.feedback_rules(&Called::Of { resource, key: Label::default() })
+            limiter.feedback_rules(&CallTarget::Of { resource, key: Label::default() })
         };
         limiter.feedback_rules(called).or_else(of_released).cloned()
     }
@@ -116,7 +118,11 @@ mod tests {
     fn releases(permits: &[u64]) -> Releases {
         let mut releases = Releases::default();
         for &permit in permits {
-            releases.insert(Released { permit: PermitId(permit), held_for: Span(permit), granted_for: None });
+            releases.insert(Released {
+                permit: PermitId(permit),
+                held_for: Nanos(permit),
+                granted_for: None,
+            });
         }
         releases
     }
@@ -124,10 +130,13 @@ mod tests {
     #[test]
     fn only_what_was_released_is_answered_as_released() {
         let releases = releases(&[7, 9]);
-        let ended = || Err(Rejection::PermitEnded);
-        assert_eq!(releases.reply_to_repetition(PermitId(7), ended()), Ok(CommandOutcome::Released(Span(7))));
+        let ended = || Err(CommandError::PermitEnded);
+        assert_eq!(
+            releases.reply_to_repetition(PermitId(7), ended()),
+            Ok(CommandOutcome::Released(Nanos(7)))
+        );
         assert_eq!(releases.reply_to_repetition(PermitId(8), ended()), ended());
-        let never_granted = || Err(Rejection::PermitNotFound);
+        let never_granted = || Err(CommandError::PermitNotFound);
         assert_eq!(releases.reply_to_repetition(PermitId(9), never_granted()), never_granted());
     }
 

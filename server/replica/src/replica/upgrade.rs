@@ -6,11 +6,11 @@
 //! possible.
 
 use raft::eraftpb::{Entry, EntryType};
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 
 use super::{
     super::{
-        call::{Call, Refusal},
+        call::{Call, ReplicaError},
         entry::{Registration, check_rules, rules_of},
         fatal::Fatal,
         log::Log,
@@ -21,7 +21,7 @@ use super::{
 };
 
 /// Whether this node knows the rules that its own snapshot and log follow. They never fall, so the last entry tells.
-pub(super) fn check_rules_are_known(machine: &Machine, log: &Log, known: Rules) -> Result<(), Fatal> {
+pub(super) fn check_rules_are_known(machine: &Machine, log: &Log, known: LogVersion) -> Result<(), Fatal> {
     check_rules(machine.rules(), known)
         .map_err(|reason| Fatal::UnknownEntry { index: machine.index(), reason })?;
     let is_command =
@@ -34,7 +34,7 @@ pub(super) fn check_rules_are_known(machine: &Machine, log: &Log, known: Rules) 
 
 impl<C> Replica<C> {
     /// The highest rules that a member knows, by its own word.
-    pub(super) fn known_rules(&self, id: NodeId) -> Option<Rules> {
+    pub(super) fn known_rules(&self, id: NodeId) -> Option<LogVersion> {
         if id == self.config.id {
             return Some(self.config.rules);
         }
@@ -43,21 +43,21 @@ impl<C> Replica<C> {
     }
 
     /// The highest rules that all members know; never lower than those in force.
-    pub(super) fn common_rules(&self) -> Rules {
+    pub(super) fn common_rules(&self) -> LogVersion {
         let members = self.machine.members().by_id.keys();
         let known = members.map(|id| self.known_rules(*id).unwrap_or_default());
         known.min().unwrap_or_default().max(self.machine.rules())
     }
 
     /// Refuses what some member would not understand.
-    pub(super) fn check_is_understood(&self, call: &Call) -> Result<(), Refusal> {
+    pub(super) fn check_is_understood(&self, call: &Call) -> Result<(), ReplicaError> {
         let needed = call.needed_rules();
         if needed <= self.machine.rules() {
             return Ok(());
         }
         let members = self.machine.members().by_id.keys().copied();
         let is_behind = |id: &NodeId| self.known_rules(*id).unwrap_or_default() < needed;
-        Err(Refusal::NotAllUpgraded { needed, behind: members.filter(is_behind).collect() })
+        Err(ReplicaError::NotAllUpgraded { needed, behind: members.filter(is_behind).collect() })
     }
 
     /// On the leader: requests an entry once all members know higher rules, and has the state keep what each member knows.
@@ -68,7 +68,7 @@ impl<C> Replica<C> {
             let said = self.known_rules(member.id).filter(|said| Some(*said) != member.rules)?;
             Some(Registration { id: member.id, incarnation: member.incarnation?, rules: Some(said) })
         });
-        let known: Vec<_> = match rules >= Rules::OF_MEMBERS_ARE_RECORDED {
+        let known: Vec<_> = match rules >= LogVersion::OF_MEMBERS_ARE_RECORDED {
             true => known.collect(),
             false => Vec::new(),
         };

@@ -5,8 +5,8 @@ use std::{
     collections::{BTreeSet, VecDeque},
 };
 
-use tollgate_limiter::{ResourceName, Span, TokenId, seeded_bug};
-use tollgate_queue::{Moment, Turn, WaitingQueue};
+use tollgate_limiter::{Nanos, ResourceName, TokenId, seeded_bug};
+use tollgate_queue::{QueueTime, Turn, WaitingQueue};
 
 use super::{
     super::call::{CallNumber, Wait},
@@ -17,23 +17,23 @@ use super::{
 };
 
 /// At least this passes between two checks for turns that come due with time. What an event changes is checked at once.
-const CHECK_INTERVAL: Span = Span::from_millis(1);
+const CHECK_INTERVAL: Nanos = Nanos::from_millis(1);
 
 /// How long after the election the waiters of the previous leader have to come again.
-pub(super) const RETURN_GRACE: Span = Span::from_millis(200);
+pub(super) const RETURN_GRACE: Nanos = Nanos::from_millis(200);
 
 /// How long a request has waited, and until when it may wait, by this node's monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Patience {
-    arrived_at: Span,
+    arrived_at: Nanos,
     // How long it had waited at earlier tries.
-    before: Span,
-    ends_at: Span,
+    before: Nanos,
+    ends_at: Nanos,
 }
 
 impl Patience {
     /// The patience of a request that has just arrived.
-    pub fn begin(wait: Wait, now: Span) -> Patience {
+    pub fn begin(wait: Wait, now: Nanos) -> Patience {
         Patience { arrived_at: now, before: wait.before(), ends_at: now + wait.left() }
     }
 }
@@ -50,23 +50,24 @@ pub(super) struct WaitingCaller<C> {
 
 impl<C> WaitingCaller<C> {
     /// Whether it may wait longer.
-    pub fn is_patient(&self, now: Span) -> bool {
+    pub fn is_patient(&self, now: Nanos) -> bool {
         self.patience.is_some_and(|patience| patience.ends_at > now)
     }
 
     /// How long it had waited when it arrived here.
-    pub fn waited_before(&self) -> Span {
-        self.patience.map_or(Span::ZERO, |patience| patience.before)
+    pub fn waited_before(&self) -> Nanos {
+        self.patience.map_or(Nanos::ZERO, |patience| patience.before)
     }
 
     /// How long it has waited by now.
-    pub fn waited(&self, now: Span) -> Span {
-        self.patience.map_or(Span::ZERO, |patience| patience.before + now.saturating_sub(patience.arrived_at))
+    pub fn waited(&self, now: Nanos) -> Nanos {
+        self.patience
+            .map_or(Nanos::ZERO, |patience| patience.before + now.saturating_sub(patience.arrived_at))
     }
 
     /// How much longer it may wait.
-    pub fn patience_left(&self, now: Span) -> Span {
-        self.patience.map_or(Span::ZERO, |patience| patience.ends_at.saturating_sub(now))
+    pub fn patience_left(&self, now: Nanos) -> Nanos {
+        self.patience.map_or(Nanos::ZERO, |patience| patience.ends_at.saturating_sub(now))
     }
 }
 
@@ -76,18 +77,18 @@ pub(super) struct Returning {
     /// Those that have arrived wait for these resources.
     resources: BTreeSet<ResourceName>,
     /// Until then, nobody's turn comes there.
-    until: Span,
+    until: Nanos,
 }
 
 impl Returning {
     /// A request arrives that has waited before.
-    pub fn arrive<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceName>, now: Span) {
+    pub fn arrive<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceName>, now: Nanos) {
         if now < self.until {
             self.resources.extend(resources.cloned());
         }
     }
 
-    fn includes(&self, resource: &ResourceName, now: Span) -> bool {
+    fn includes(&self, resource: &ResourceName, now: Nanos) -> bool {
         now < self.until && self.resources.contains(resource)
     }
 }
@@ -100,7 +101,7 @@ pub(super) struct Waiters<C> {
     retries: VecDeque<(u64, Request<C>)>,
     pub returning: Returning,
     // When the queue was last checked for turns.
-    checked_at: Span,
+    checked_at: Nanos,
     // At that check, some waiters were next and could not be proposed yet: check again at the next occasion.
     is_blocked: bool,
     // There is such an occasion: an entry was applied.
@@ -114,7 +115,7 @@ impl<C> Default for Waiters<C> {
             open: OpenRequests::default(),
             retries: VecDeque::new(),
             returning: Returning::default(),
-            checked_at: Span::ZERO,
+            checked_at: Nanos::ZERO,
             is_blocked: false,
             needs_check: false,
         }
@@ -123,9 +124,9 @@ impl<C> Default for Waiters<C> {
 
 impl<C> Waiters<C> {
     /// The leadership is established: waiters of the previous leader may return from now on.
-    pub fn begin(&mut self, now: Span) {
+    pub fn begin(&mut self, now: Nanos) {
         self.returning.until = match seeded_bug!("return-grace-stays") {
-            true => now + Span::from_secs(20),
+            true => now + Nanos::from_secs(20),
             false => now + RETURN_GRACE,
         };
     }
@@ -153,7 +154,7 @@ impl<C> Waiters<C> {
     }
 
     /// Whether the queue or the retries need a check.
-    pub fn are_due(&self, now: Span) -> bool {
+    pub fn are_due(&self, now: Nanos) -> bool {
         self.is_blocked || !self.retries.is_empty() || self.queue.next_wake().is_some_and(|wake| wake <= now)
     }
 
@@ -161,7 +162,7 @@ impl<C> Waiters<C> {
     /// which too much is in flight.
     pub fn take_turns(
         &mut self,
-        moment: Moment,
+        moment: QueueTime,
         most: usize,
         in_flight: &InFlight<C>,
     ) -> Vec<Turn<WaitingCaller<C>>> {
@@ -185,8 +186,8 @@ impl<C> Waiters<C> {
     /// Takes the waiters whose turn came after `since` at limits that space their grants: [`WaitingQueue::catch_up`].
     pub fn catch_up(
         &mut self,
-        since: Moment,
-        moment: Moment,
+        since: QueueTime,
+        moment: QueueTime,
         most: usize,
         in_flight: &InFlight<C>,
     ) -> Vec<Turn<WaitingCaller<C>>> {
@@ -201,7 +202,7 @@ impl<C> Waiters<C> {
         self.queue.catch_up(in_flight.limiter, since, moment, &ahead, most)
     }
 
-    fn needs_turns(&self, now: Span) -> bool {
+    fn needs_turns(&self, now: Nanos) -> bool {
         self.is_blocked || self.queue.next_wake().is_some_and(|wake| wake <= now)
     }
 
@@ -222,9 +223,9 @@ impl<C> Waiters<C> {
     }
 
     /// When to check for turns, if nothing happens before.
-    pub fn next_wake(&self) -> Option<Span> {
+    pub fn next_wake(&self) -> Option<Nanos> {
         if self.needs_check {
-            return Some(Span::ZERO);
+            return Some(Nanos::ZERO);
         }
         let wake = self.queue.next_wake().map(|wake| wake.max(self.checked_at + CHECK_INTERVAL));
         // Time alone unblocks only the resources of returning waiters.

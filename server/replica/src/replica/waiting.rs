@@ -17,16 +17,15 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use tollgate_limiter::{
-    Acquire, Called, Command, CommandOutcome, CommandResult, Freed, HoldBack, ResourceName, Span, WallTime,
-    seeded_bug,
+    Acquire, Command, CommandOutcome, CommandResult, Freed, Nanos, ResourceName, WallTime, seeded_bug,
 };
-use tollgate_queue::{Bound, Full, MAX_WAITERS, Moment, Turn, Waiter};
+use tollgate_queue::{Bound, Full, MAX_WAITERS, QueueTime, Turn, Waiter};
 
 use crate::clock::ClockReading;
 
 use super::{
     super::{
-        call::{CallNumber, FullQueue, Refusal},
+        call::{CallNumber, FullQueue, ReplicaError},
         entry::Entry,
     },
     About, Effect, Replica,
@@ -41,18 +40,18 @@ const TURNS_MAX: usize = 256;
 
 /// How far back a turn is granted that came since the last entry: longer than a round through the log takes on slow disks. Where grants are
 /// closer together than this, so many come at once.
-const CATCH_UP_MAX: Span = Span::from_millis(50);
+const CATCH_UP_MAX: Nanos = Nanos::from_millis(50);
 
 /// Turns that are granted so at once, each in an entry of its own.
 const CATCH_UP_TURNS_MAX: usize = 64;
 
 /// When to try again, at the earliest, after the queue was full.
-const QUEUE_FULL_RETRY_AFTER: Span = Span::from_secs(1);
+const QUEUE_FULL_RETRY_AFTER: Nanos = Nanos::from_secs(1);
 
 impl<C> Replica<C> {
     /// When the turn of a waiting request may come, or its patience ends, by this node's monotonic clock: [`Replica::flush`] is to
     /// be called then, if not before.
-    pub fn next_wake(&self) -> Option<Span> {
+    pub fn next_wake(&self) -> Option<Nanos> {
         self.leadership.as_ref().and_then(|leadership| leadership.waiters.next_wake())
     }
 
@@ -72,7 +71,7 @@ impl<C> Replica<C> {
     }
 
     /// Adds a request to the waiting queue, or refuses it if the queue is full.
-    pub(super) fn enter(&mut self, request: Request<C>, moment: Moment) {
+    pub(super) fn enter(&mut self, request: Request<C>, moment: QueueTime) {
         let Some(leadership) = &mut self.leadership else { return };
         let Leadership { waiters, .. } = leadership;
         let Request { acquire, caller, .. } = request;
@@ -102,7 +101,7 @@ impl<C> Replica<C> {
     /// Proposes the turns that came since the last entry was packed where a bucket would lose their rate, each in an entry that
     /// is stamped with the moment of the turn. One turn in each round through the log would give those who wait a fraction of the
     /// rate. To everybody else such an entry is one that took a little longer to reach a quorum.
-    pub(super) fn catch_up(&mut self, moment: Moment, wall_at_most: WallTime) {
+    pub(super) fn catch_up(&mut self, moment: QueueTime, wall_at_most: WallTime) {
         let limiter = self.machine.limiter();
         let Some(Leadership { waiters, proposals, .. }) = &mut self.leadership else { return };
         // Time never goes back in the log.
@@ -126,7 +125,7 @@ impl<C> Replica<C> {
     }
 
     /// Adds the requests to the entry whose turn it is, and replies to those whose wait is over.
-    pub(super) fn take_turns(&mut self, moment: Moment, draft: &mut Draft<C>) {
+    pub(super) fn take_turns(&mut self, moment: QueueTime, draft: &mut Draft<C>) {
         let most = if draft.entry.is_full() || self.disk_is_low { 0 } else { TURNS_MAX };
         for turn in self.turns(moment, most, Some(draft)) {
             match turn {
@@ -140,7 +139,7 @@ impl<C> Replica<C> {
 
     /// Replies to the requests whose wait is over, while nothing can be proposed.
     pub(super) fn end_waits(&mut self, now: ClockReading) {
-        let moment = Moment { monotonic: now.monotonic, stamp: self.stamp(now) };
+        let moment = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
         for turn in self.turns(moment, 0, None) {
             if let Turn::Done { waiter, answer, .. } = turn {
                 self.end_wait(waiter, answer, moment);
@@ -150,7 +149,7 @@ impl<C> Replica<C> {
 
     fn turns(
         &mut self,
-        moment: Moment,
+        moment: QueueTime,
         most: usize,
         draft: Option<&Draft<C>>,
     ) -> Vec<Turn<WaitingCaller<C>>> {
@@ -181,7 +180,7 @@ impl<C> Replica<C> {
         &mut self,
         waiter: Waiter<WaitingCaller<C>>,
         alternative: u32,
-        moment: Moment,
+        moment: QueueTime,
         draft: &mut Draft<C>,
     ) {
         let Waiter { acquire, caller, .. } = waiter;
@@ -204,10 +203,10 @@ impl<C> Replica<C> {
             waiters.forget(&caller);
             named(acquire).for_each(|resource| waiters.queue.touched(resource));
         }
-        self.reply(caller.reply_to, Err(Refusal::TokenEnded));
+        self.reply(caller.reply_to, Err(ReplicaError::TokenEnded));
     }
 
-    fn end_wait(&mut self, waiter: Waiter<WaitingCaller<C>>, answer: CommandResult, moment: Moment) {
+    fn end_wait(&mut self, waiter: Waiter<WaitingCaller<C>>, answer: CommandResult, moment: QueueTime) {
         let Waiter { acquire, caller, .. } = waiter;
         let waited = caller.waited(moment.monotonic);
         self.send_answer(caller, Box::new(answer), waited, About::Acquire(acquire));
@@ -224,7 +223,7 @@ impl<C> Replica<C> {
         let CommandCaller { about, waited, caller, .. } = command;
         match (&*answer, about) {
             (Ok(CommandOutcome::Denied(_)), About::Acquire(acquire)) if caller.is_patient(now.monotonic) => {
-                let moment = Moment { monotonic: now.monotonic, stamp: self.stamp(now) };
+                let moment = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
                 self.requeue(acquire, caller, moment);
             }
             (_, about) => self.send_answer(caller, answer, waited, about),
@@ -232,7 +231,7 @@ impl<C> Replica<C> {
     }
 
     /// A request was proposed in vain: it waits again, unless it was cancelled.
-    pub(super) fn requeue(&mut self, acquire: Arc<Acquire>, caller: WaitingCaller<C>, moment: Moment) {
+    pub(super) fn requeue(&mut self, acquire: Arc<Acquire>, caller: WaitingCaller<C>, moment: QueueTime) {
         if self.leadership.as_ref().is_some_and(|leadership| leadership.waiters.is_expected(&caller)) {
             self.enter(Request { acquire, attempt: 0, caller }, moment);
         }
@@ -283,9 +282,6 @@ fn changed_by(command: &Command) -> Option<&ResourceName> {
         Command::PauseResource(order) => Some(&order.resource),
         Command::ResumeResource(order) => Some(&order.resource),
         Command::SetKeyState(order) => Some(&order.resource),
-        Command::HoldBack(HoldBack { called: Called::Of { resource, .. }, .. }) => Some(resource),
-        // The queue checks this at the next turn: the turn can only have become later, except for what is reported as freed.
-        Command::HoldBack(HoldBack { called: Called::With(_), .. }) => None,
         // Nobody waits who could have had the results that are dropped.
         Command::InvalidateResults(_)
         | Command::Acquire(_)
@@ -299,7 +295,7 @@ fn changed_by(command: &Command) -> Option<&ResourceName> {
     }
 }
 
-fn refuse(bound: Bound) -> Refusal {
+fn refuse(bound: Bound) -> ReplicaError {
     let (queue, max) = match bound {
         Bound::Resource { resource, max } => (FullQueue::Resource(resource), u64::from(max)),
         Bound::Consumer { consumer, max, .. } => (FullQueue::Consumer(consumer), u64::from(max)),
@@ -308,6 +304,6 @@ fn refuse(bound: Bound) -> Refusal {
     queue_full(queue, max)
 }
 
-pub(super) fn queue_full(queue: FullQueue, max: u64) -> Refusal {
-    Refusal::QueueFull { queue, max, retry_after: QUEUE_FULL_RETRY_AFTER }
+pub(super) fn queue_full(queue: FullQueue, max: u64) -> ReplicaError {
+    ReplicaError::QueueFull { queue, max, retry_after: QUEUE_FULL_RETRY_AFTER }
 }

@@ -1,10 +1,10 @@
 //! Reports of what became of work. The node that is told counts them for its metrics, whether it leads or not, if it knows the resource:
 //! nothing is written.
 
-use tollgate_limiter::{Rejection, WallTime};
+use tollgate_limiter::{CommandError, WallTime};
 
 use super::{
-    super::call::{Call, Refusal, Reply},
+    super::call::{Call, ReplicaError, Reply},
     Effect, Replica,
     reads::Read,
 };
@@ -22,12 +22,12 @@ impl<C> Replica<C> {
             }
             // The leader may have created it a moment ago, or the next one, if this node was deposed without knowing it.
             Ok(_) => {
-                let unknown = Read::Refused(Box::new(Ok(Err(Rejection::ResourceNotFound).into())));
+                let unknown = Read::Refused(Box::new(Ok(Err(CommandError::ResourceNotFound).into())));
                 match &mut self.leadership {
                     Some(leadership) if leadership.is_established => {
                         return leadership.reads.queue(unknown, caller);
                     }
-                    _ => Err(Refusal::NotLeader { leader: self.known_leader() }),
+                    _ => Err(ReplicaError::NotLeader { leader: self.known_leader() }),
                 }
             }
             Err(refused) => *refused,

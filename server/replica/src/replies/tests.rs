@@ -60,8 +60,8 @@ async fn replies_come_as_they_are_decided() {
     assert_eq!(third.send(granted(3)), None);
     assert_eq!(first.send(granted(1)), None);
     tokio::task::yield_now().await;
-    assert_eq!(second.send(Err(Refusal::NoLeader)), None);
-    let expected = [vec![(2, granted(3)), (0, granted(1))], vec![(1, Err(Refusal::NoLeader))]];
+    assert_eq!(second.send(Err(ReplicaError::NoLeader)), None);
+    let expected = [vec![(2, granted(3)), (0, granted(1))], vec![(1, Err(ReplicaError::NoLeader))]];
     assert_eq!(reader.await.unwrap(), expected);
 }
 
@@ -84,7 +84,7 @@ fn one_that_waits_holds_back_no_other() {
 async fn a_caller_that_is_dropped_leaves_the_outcome_unknown() {
     let (_, mut replies, callers) = three();
     drop(callers);
-    let unknown = |index| (index, Err(Refusal::OutcomeUnknown));
+    let unknown = |index| (index, Err(ReplicaError::OutcomeUnknown));
     assert_eq!(replies.next().await, Some((0..3).map(unknown).collect()));
     assert_eq!(replies.next().await, None);
 }
@@ -135,7 +135,7 @@ async fn cancelling_the_last_open_call_ends_the_replies() {
 async fn cancelling_a_call_that_is_tried_again_aborts_the_second_try() {
     let (_, mut replies, [first, ..]) = three();
     let (handle, _registration) = AbortHandle::new_pair();
-    assert_eq!(first.send(Err(Refusal::NoLeader)), None);
+    assert_eq!(first.send(Err(ReplicaError::NoLeader)), None);
     assert!(poll_fn(|context| replies.poll_next_unpin(context)).await.is_some());
     replies.try_again(0, handle.clone());
     assert!(replies.cancel(0));
@@ -144,8 +144,8 @@ async fn cancelling_a_call_that_is_tried_again_aborts_the_second_try() {
 
 #[tokio::test]
 async fn a_refusal_is_for_all_of_them() {
-    let mut refused = Replies::refused(2, &Refusal::StorageFull);
-    let expected = vec![(0, Err(Refusal::StorageFull)), (1, Err(Refusal::StorageFull))];
+    let mut refused = Replies::refused(2, &ReplicaError::StorageFull);
+    let expected = vec![(0, Err(ReplicaError::StorageFull)), (1, Err(ReplicaError::StorageFull))];
     assert_eq!(refused.next().await, Some(expected));
-    assert_eq!(Replies::refused(1, &Refusal::NoLeader).only().await, Err(Refusal::NoLeader));
+    assert_eq!(Replies::refused(1, &ReplicaError::NoLeader).only().await, Err(ReplicaError::NoLeader));
 }

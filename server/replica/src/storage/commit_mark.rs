@@ -9,16 +9,16 @@
 
 use std::{fs, io, path::PathBuf};
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 /// How long the file may be behind.
-const INTERVAL: Span = Span::from_secs(1);
+const INTERVAL: Nanos = Nanos::from_secs(1);
 
 /// The file, and when it was last written.
 #[derive(Debug)]
 pub struct CommitMark {
     path: PathBuf,
-    written: Option<(u64, Span)>,
+    written: Option<(u64, Nanos)>,
 }
 
 impl CommitMark {
@@ -34,7 +34,7 @@ impl CommitMark {
     }
 
     /// Records that entries up to `commit` are committed and durable. Writes at most once an interval.
-    pub fn advance(&mut self, commit: u64, now: Span) -> io::Result<()> {
+    pub fn advance(&mut self, commit: u64, now: Nanos) -> io::Result<()> {
         let is_due = self.written.is_none_or(|(last, at)| commit > last && now.0 >= at.0 + INTERVAL.0);
         if is_due {
             let temporary = self.path.with_extension("tmp");

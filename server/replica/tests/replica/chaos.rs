@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{CommandOutcome, PermitId};
 use tollgate_replica::{
-    call::{Call, Refusal},
+    call::{Call, ReplicaError},
     members::NodeId,
     replica::Event,
 };
@@ -57,13 +57,13 @@ impl Clients {
                     }
                     _ => assert!(is_denied(reply), "seed {seed}: {reply:?}"),
                 },
-                (Asked::Acquire(id), Err(Refusal::OutcomeUnknown)) => {
+                (Asked::Acquire(id), Err(ReplicaError::OutcomeUnknown)) => {
                     self.in_doubt.insert(id);
                 }
                 (Asked::Release(permit), Ok(_)) => {
                     assert!(self.released.insert(permit), "seed {seed}: {permit:?} was released twice");
                 }
-                (Asked::Release(permit), Err(Refusal::OutcomeUnknown)) => {
+                (Asked::Release(permit), Err(ReplicaError::OutcomeUnknown)) => {
                     self.fading.insert(permit);
                 }
                 (Asked::Release(permit), Err(_)) => {

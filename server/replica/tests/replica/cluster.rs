@@ -8,9 +8,9 @@ use std::{
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
-use tollgate_limiter::{Label, PermitId, Rules, Span, Stamp, WallTime};
+use tollgate_limiter::{Label, LogVersion, Nanos, PermitId, Stamp, WallTime};
 use tollgate_replica::{
-    call::{Call, PendingCall, Refusal, Reply},
+    call::{Call, PendingCall, ReplicaError, Reply},
     clock::ClockReading,
     fatal::Fatal,
     handle::PeerEvent,
@@ -60,7 +60,7 @@ pub struct Cluster {
     planned: BTreeMap<(u64, u64), Planned>,
     plans: u64,
     severed: BTreeSet<(NodeId, NodeId)>,
-    replies: BTreeMap<CallNumber, Result<Reply, Refusal>>,
+    replies: BTreeMap<CallNumber, Result<Reply, ReplicaError>>,
     calls: CallNumber,
     // Nobody waits for their replies any more.
     abandoned: BTreeSet<CallNumber>,
@@ -73,7 +73,7 @@ pub struct Cluster {
 struct Node {
     disk: MemoryStore,
     // The highest that its version knows.
-    rules: Rules,
+    rules: LogVersion,
     // None while it is down.
     replica: Option<Replica<CallNumber>>,
     // Tells what was planned for a process from what was planned for the one before it.
@@ -147,7 +147,7 @@ impl Cluster {
     fn add_node(&mut self, id: NodeId, disk: MemoryStore) {
         let node = Node {
             disk,
-            rules: Rules::LATEST,
+            rules: LogVersion::LATEST,
             replica: None,
             life: 0,
             started_ms: 0,
@@ -199,7 +199,7 @@ impl Cluster {
     }
 
     /// Stops a node, and starts it with a version that knows these rules.
-    pub fn install(&mut self, id: NodeId, rules: Rules) {
+    pub fn install(&mut self, id: NodeId, rules: LogVersion) {
         self.crash(id, usize::MAX);
         self.node_mut(id).rules = rules;
         self.restart(id);
@@ -275,7 +275,7 @@ impl Cluster {
     }
 
     /// The reply to a call, if it has come.
-    pub fn reply(&self, number: CallNumber) -> Option<&Result<Reply, Refusal>> {
+    pub fn reply(&self, number: CallNumber) -> Option<&Result<Reply, ReplicaError>> {
         self.replies.get(&number)
     }
 
@@ -287,7 +287,7 @@ impl Cluster {
             self.run_until("a reply", |cluster| cluster.reply(number).is_some());
             match self.replies.remove(&number) {
                 Some(Ok(reply)) => return reply,
-                Some(Err(Refusal::NotLeader { .. })) => {}
+                Some(Err(ReplicaError::NotLeader { .. })) => {}
                 other => panic!("seed {}: {call:?} was answered {other:?}", self.seed),
             }
         }
@@ -527,7 +527,7 @@ impl Cluster {
         }
     }
 
-    fn deliver(&mut self, caller: CallNumber, result: Result<Reply, Refusal>) {
+    fn deliver(&mut self, caller: CallNumber, result: Result<Reply, ReplicaError>) {
         if !self.abandoned.contains(&caller) {
             let earlier = self.replies.insert(caller, result);
             assert!(earlier.is_none(), "seed {}: call {caller} was answered twice", self.seed);
@@ -567,7 +567,7 @@ impl Cluster {
         let node = &self.nodes[&id];
         let wall_ms = self.now_ms.saturating_add_signed(node.wall_error_ms);
         ClockReading {
-            monotonic: Span::from_millis(self.now_ms - node.started_ms),
+            monotonic: Nanos::from_millis(self.now_ms - node.started_ms),
             wall: WallTime(i64::try_from(wall_ms * 1_000_000).unwrap()),
         }
     }

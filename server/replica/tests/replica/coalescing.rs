@@ -2,7 +2,7 @@
 
 use tollgate_limiter::*;
 use tollgate_replica::{
-    call::{Call, Refusal, Reply},
+    call::{Call, ReplicaError, Reply},
     members::NodeId,
 };
 
@@ -51,7 +51,7 @@ fn has_result(reply: &Reply) -> bool {
 
 /// A leader of a cluster whose resource has plenty.
 fn plenty(cluster: &mut Cluster) -> NodeId {
-    let bucket = TokenBucket { capacity: 1_000, refill_amount: 1, refill_period: Span::from_secs(3_600) };
+    let bucket = TokenBucket { capacity: 1_000, refill_amount: 1, refill_period: Nanos::from_secs(3_600) };
     let resource = with_limit("tokens", LimitKind::TokenBucket(bucket));
     cluster.ask(command(Command::from(resource)));
     cluster.elect()
@@ -117,7 +117,7 @@ fn a_holder_that_crashes_is_waited_out_for_its_lease_and_grace() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);
         let leader = plenty(&mut cluster);
-        let lease = Span::from_secs(10);
+        let lease = Nanos::from_secs(10);
         granted(&cluster.ask(with(coalesced(acquire("")), |acquire| acquire.lease = Some(lease))));
         let began_ms = cluster.now_ms;
         let call = cluster.call(leader, coalesced(waiting("", MINUTE_MS)));
@@ -173,7 +173,7 @@ fn nobody_has_a_result_that_was_invalidated_through_another_leader() {
         assert_eq!(reply.answer(), Some(&Ok(CommandOutcome::Invalidated(1))), "seed {seed}");
         granted(&cluster.ask(coalesced(acquire(""))));
         cluster.run(2_000);
-        assert_eq!(cluster.reply(asked), Some(&Err(Refusal::OutcomeUnknown)), "seed {seed}");
+        assert_eq!(cluster.reply(asked), Some(&Err(ReplicaError::OutcomeUnknown)), "seed {seed}");
         cluster.heal();
         cluster.run(1_000);
         cluster.converge();

@@ -1,7 +1,7 @@
 //! Disks that have less room than their reserve.
 
 use tollgate_replica::{
-    call::{Call, MemberChange, Refusal, Reply},
+    call::{Call, MemberChange, ReplicaError, Reply},
     members::NodeId,
     replica::Event,
 };
@@ -34,7 +34,7 @@ fn refuses_in_peace(cluster: &mut Cluster, leader: NodeId) {
     let before = term(cluster, leader);
     for _ in 0..30 {
         let call = cluster.call(leader, acquire(""));
-        assert_eq!(cluster.reply(call), Some(&Err(Refusal::StorageFull)));
+        assert_eq!(cluster.reply(call), Some(&Err(ReplicaError::StorageFull)));
         cluster.run(1_000);
         assert_eq!((cluster.elect(), term(cluster, leader)), (leader, before));
     }
@@ -52,7 +52,7 @@ fn a_leader_whose_disk_is_low_hands_over_at_once() {
         let open = cluster.call(old, acquire(""));
         set_low(&mut cluster, [old], true);
         let refused = cluster.call(old, acquire(""));
-        assert_eq!(cluster.reply(refused), Some(&Err(Refusal::StorageFull)), "seed {seed}");
+        assert_eq!(cluster.reply(refused), Some(&Err(ReplicaError::StorageFull)), "seed {seed}");
         let (began_ms, before) = (cluster.now_ms, term(&cluster, old));
         wait_for_leader(&mut cluster, &followers(old).collect::<Vec<_>>());
         let gap_ms = cluster.now_ms - began_ms;

@@ -7,7 +7,7 @@ use raft::eraftpb::Message;
 use tollgate_limiter::{Command, LimitFigures};
 use tollgate_replica::metrics::Metrics;
 use tollgate_replica::{
-    call::{Call, Refusal, Reply},
+    call::{Call, ReplicaError, Reply},
     driver::{self, Beginning, NodeConfig, Running},
     fatal::Fatal,
     handle::{ReplicaHandle, replica_handle},
@@ -49,7 +49,7 @@ async fn ask(handle: &ReplicaHandle, call: Call) -> Reply {
     loop {
         match handle.call(call.clone()).await {
             Ok(reply) => return reply,
-            Err(Refusal::NotLeader { .. }) => tokio::time::sleep(Duration::from_millis(10)).await,
+            Err(ReplicaError::NotLeader { .. }) => tokio::time::sleep(Duration::from_millis(10)).await,
             Err(other) => panic!("{other:?}"),
         }
     }
@@ -115,11 +115,11 @@ async fn a_disk_without_its_reserve_takes_no_changes() {
     let (handle, running) = start(&dir, u64::MAX);
     let refused = loop {
         match handle.call(create(1)).await {
-            Err(Refusal::NotLeader { .. }) => tokio::time::sleep(Duration::from_millis(10)).await,
+            Err(ReplicaError::NotLeader { .. }) => tokio::time::sleep(Duration::from_millis(10)).await,
             other => break other,
         }
     };
-    assert_eq!(refused, Err(Refusal::StorageFull));
+    assert_eq!(refused, Err(ReplicaError::StorageFull));
     running.shut_down().await.unwrap().unwrap();
 }
 

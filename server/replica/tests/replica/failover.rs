@@ -1,8 +1,8 @@
 //! Leaders that crash, are cut off, or hand over.
 
-use tollgate_limiter::{Rejection, Span};
+use tollgate_limiter::{CommandError, Nanos};
 use tollgate_replica::{
-    call::{Call, MemberChange, MemberRefusal, Refusal, Reply},
+    call::{Call, MemberChange, MemberRefusal, ReplicaError, Reply},
     replica::Event,
 };
 
@@ -40,10 +40,10 @@ fn a_leader_that_is_cut_off_says_that_it_does_not_know() {
         let proposed = cluster.call(old, acquire("proposed"));
         let asked = cluster.call(old, usage());
         cluster.run(2_000);
-        assert_eq!(cluster.reply(proposed), Some(&Err(Refusal::OutcomeUnknown)), "seed {seed}");
-        assert_eq!(cluster.reply(asked), Some(&Err(Refusal::NotLeader { leader: None })), "seed {seed}");
+        assert_eq!(cluster.reply(proposed), Some(&Err(ReplicaError::OutcomeUnknown)), "seed {seed}");
+        assert_eq!(cluster.reply(asked), Some(&Err(ReplicaError::NotLeader { leader: None })), "seed {seed}");
         let late = cluster.call(old, acquire("late"));
-        assert_eq!(cluster.reply(late), Some(&Err(Refusal::NotLeader { leader: None })), "seed {seed}");
+        assert_eq!(cluster.reply(late), Some(&Err(ReplicaError::NotLeader { leader: None })), "seed {seed}");
 
         // The others have gone on, and what was never committed is forgotten.
         granted(&cluster.ask(acquire("elsewhere")));
@@ -79,7 +79,7 @@ fn a_release_that_is_repeated_at_the_next_leader_has_its_first_answer() {
         let mut cluster = Cluster::found(seed, 3);
         cluster.ask(create(2));
         let released = granted(&cluster.ask(acquire("a"))).permit;
-        let short = with(acquire("b"), |acquire| acquire.lease = Some(Span::from_millis(100)));
+        let short = with(acquire("b"), |acquire| acquire.lease = Some(Nanos::from_millis(100)));
         let expired = granted(&cluster.ask(short)).permit;
         let first = cluster.ask(release(released));
         let leader = cluster.elect();
@@ -89,7 +89,7 @@ fn a_release_that_is_repeated_at_the_next_leader_has_its_first_answer() {
         assert_eq!(cluster.ask(repeated), first, "seed {seed}");
 
         // Without the mark it is another release, and one that never came before cannot be repeated.
-        let ended = Reply::from(Err(Rejection::PermitEnded));
+        let ended = Reply::from(Err(CommandError::PermitEnded));
         assert_eq!(cluster.ask(release(released)), ended, "seed {seed}");
         cluster.run(2_000);
         let mut late = release(expired);
@@ -139,7 +139,7 @@ fn leadership_is_transferred_to_whom_it_was_asked_for() {
             for call in open.into_iter().chain([held_back]) {
                 match cluster.reply(call) {
                     Some(Ok(reply)) => drop(granted(reply)),
-                    Some(Err(Refusal::NotLeader { .. })) => {}
+                    Some(Err(ReplicaError::NotLeader { .. })) => {}
                     None if *new == leader => {}
                     other => panic!("seed {seed}: {other:?}"),
                 }
@@ -172,7 +172,7 @@ fn a_leader_that_shuts_down_answers_what_is_open_and_hands_over_quickly() {
         let open = cluster.call(old, acquire(""));
         cluster.inject(old, Event::ShutDown);
         let late = cluster.call(old, acquire(""));
-        assert_eq!(cluster.reply(late), Some(&Err(Refusal::ShuttingDown)));
+        assert_eq!(cluster.reply(late), Some(&Err(ReplicaError::ShuttingDown)));
         let began_ms = cluster.now_ms;
         cluster.run_until("the end", |cluster| cluster.ended(old).is_some());
         granted(cluster.reply(open).unwrap().as_ref().unwrap());

@@ -1,7 +1,7 @@
 //! What a vendor answers means the same at every node, and so does what became of work.
 
-use tollgate_limiter::{Called, Command, FeedbackRules, Label, PermitId, Rejection, ResourceName};
-use tollgate_replica::call::{Call, Query, Refusal, Reply, WorkReport};
+use tollgate_limiter::{CallTarget, Command, CommandError, FeedbackRules, Label, PermitId, ResourceName};
+use tollgate_replica::call::{Call, Query, ReplicaError, Reply, WorkReport};
 
 use crate::{cluster::Cluster, with_seeds, words::*};
 
@@ -16,10 +16,10 @@ fn found(seed: u64) -> (Cluster, FeedbackRules) {
 }
 
 fn ask(permit: PermitId) -> Call {
-    Call::Query(Query::FeedbackRulesHere(Called::With(permit)))
+    Call::Query(Query::FeedbackRulesHere(CallTarget::With(permit)))
 }
 
-fn reply(rules: FeedbackRules) -> Result<Reply, Refusal> {
+fn reply(rules: FeedbackRules) -> Result<Reply, ReplicaError> {
     Ok(Reply::FeedbackRules(Box::new(rules)))
 }
 
@@ -31,7 +31,7 @@ fn a_node_that_does_not_know_a_permit_leaves_it_to_the_leader() {
         cluster.isolate(follower);
         let permit = granted(&cluster.ask(acquire(""))).permit;
         let early = cluster.call(follower, ask(permit));
-        assert!(matches!(cluster.reply(early), Some(Err(Refusal::NotLeader { .. }))), "seed {seed}");
+        assert!(matches!(cluster.reply(early), Some(Err(ReplicaError::NotLeader { .. }))), "seed {seed}");
         assert_eq!(Ok(cluster.ask(ask(permit))), reply(rules), "seed {seed}");
         // Nobody was granted that one.
         assert_eq!(Ok(cluster.ask(ask(PermitId(1_000)))), reply(FeedbackRules::default()), "seed {seed}");
@@ -47,7 +47,7 @@ fn a_leader_that_was_deposed_without_knowing_it_does_not_answer_for_its_successo
         cluster.isolate(old);
         let early = cluster.call(old, ask(PermitId(1)));
         cluster.run(2_000);
-        assert!(matches!(cluster.reply(early), Some(Err(Refusal::NotLeader { .. }))), "seed {seed}");
+        assert!(matches!(cluster.reply(early), Some(Err(ReplicaError::NotLeader { .. }))), "seed {seed}");
         let permit = granted(&cluster.ask(acquire(""))).permit;
         assert_eq!((permit, Ok(cluster.ask(ask(permit)))), (PermitId(1), reply(rules)), "seed {seed}");
     });
@@ -80,9 +80,9 @@ fn work_for_a_resource_that_a_node_does_not_know_is_left_to_the_leader() {
         cluster.isolate(follower);
         cluster.ask(create(1));
         let early = cluster.call(follower, report(resource()));
-        assert!(matches!(cluster.reply(early), Some(Err(Refusal::NotLeader { .. }))), "seed {seed}");
+        assert!(matches!(cluster.reply(early), Some(Err(ReplicaError::NotLeader { .. }))), "seed {seed}");
         assert_eq!(cluster.ask(report(resource())), Reply::WorkCounted, "seed {seed}");
         let nowhere = ResourceName::new("nowhere").unwrap();
-        assert_eq!(cluster.ask(report(nowhere)), Err(Rejection::ResourceNotFound).into(), "seed {seed}");
+        assert_eq!(cluster.ask(report(nowhere)), Err(CommandError::ResourceNotFound).into(), "seed {seed}");
     });
 }

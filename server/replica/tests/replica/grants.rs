@@ -1,7 +1,7 @@
 //! What a healthy cluster answers.
 
-use tollgate_limiter::{Command, KnownOperations, Label, Rejection, UnknownOperations, UpdateResource};
-use tollgate_replica::call::{Call, Query, Refusal, Reply};
+use tollgate_limiter::{Command, CommandError, KnownOperations, Label, UnknownOperations, UpdateResource};
+use tollgate_replica::call::{Call, Query, ReplicaError, Reply};
 
 use crate::{cluster::Cluster, with_seeds, words::*};
 
@@ -51,7 +51,7 @@ fn an_operation_that_the_resource_does_not_know_is_reported() {
     }
     let refused = cluster.ask(call("read"));
     let Reply::Command { result: answer, .. } = &refused else { panic!("{refused:?}") };
-    let Err(Rejection::Invalid(violation)) = &**answer else { panic!("{answer:?}") };
+    let Err(CommandError::Invalid(violation)) = &**answer else { panic!("{answer:?}") };
     assert_eq!(violation.field, "operation");
     assert_eq!(cluster.unknown_operations[1..], [(label("read"), None)]);
 }
@@ -74,7 +74,7 @@ fn a_follower_names_the_leader() {
     let (follower, leader) = (cluster.follower(), cluster.elect());
     cluster.run(200);
     let call = cluster.call(follower, acquire(""));
-    assert_eq!(cluster.reply(call), Some(&Err(Refusal::NotLeader { leader: Some(leader) })));
+    assert_eq!(cluster.reply(call), Some(&Err(ReplicaError::NotLeader { leader: Some(leader) })));
 }
 
 #[test]

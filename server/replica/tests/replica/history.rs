@@ -40,9 +40,9 @@ fn the_history_agrees_with_the_usage_on_each_node_and_outlives_leaders() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);
         cluster.run_until("the latest rules", |cluster| {
-            (1..=3).all(|id| cluster.replica(id).machine().rules() == Rules::LATEST)
+            (1..=3).all(|id| cluster.replica(id).machine().rules() == LogVersion::LATEST)
         });
-        let bucket = TokenBucket { capacity: 10, refill_amount: 1, refill_period: Span::from_secs(100_000) };
+        let bucket = TokenBucket { capacity: 10, refill_amount: 1, refill_period: Nanos::from_secs(100_000) };
         cluster.ask(command(Command::from(with_limit("daily", LimitKind::TokenBucket(bucket)))));
 
         granted(&cluster.ask(made_by("sync", 4)));
@@ -101,7 +101,7 @@ fn queues_are_told_once_in_a_while_however_many_entries_are_on_their_way() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);
         cluster.run_until("the latest rules", |cluster| {
-            (1..=3).all(|id| cluster.replica(id).machine().rules() == Rules::LATEST)
+            (1..=3).all(|id| cluster.replica(id).machine().rules() == LogVersion::LATEST)
         });
         cluster.ask(create(1));
         let held = granted(&cluster.ask(acquire(""))).permit;
@@ -128,7 +128,7 @@ fn queues_are_told_once_in_a_while_however_many_entries_are_on_their_way() {
 const PERIODS: [Period; 3] = [Period::Hour, Period::Day, Period::Week];
 
 fn after(seconds: u64) -> ClusterTime {
-    ClusterTime::default() + Span::from_secs(seconds)
+    ClusterTime::default() + Nanos::from_secs(seconds)
 }
 
 fn call(resource: &str, consumer: &str, at: ClusterTime) -> CallChange {
@@ -176,7 +176,7 @@ proptest! {
 fn names_are_bounded_the_busiest_stay_and_nothing_goes_uncounted() {
     let (mut history, mut now) = (History::default(), after(1_000));
     for round in 0..1_000 {
-        now = now + Span::from_secs(30);
+        now = now + Nanos::from_secs(30);
         let names = [format!("once/{round}"), "busy/a".to_owned(), "busy/b".to_owned()];
         for name in &names {
             history.record_calls(now, &[call(name, &format!("consumer {}", round % 50), now)]);

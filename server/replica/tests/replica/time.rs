@@ -1,6 +1,6 @@
 //! Cluster time, end to end.
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 use crate::{cluster::Cluster, with_seeds, words::*};
 
@@ -132,7 +132,7 @@ fn all_nodes_agree_on_time() {
     let stamps: Vec<_> = (1..=3).map(|id| cluster.replica(id).machine().limiter().now()).collect();
     assert_eq!(stamps[0], stamps[1]);
     assert_eq!(stamps[1], stamps[2]);
-    assert!(stamps[0].cluster.since(Default::default()) >= Span::from_secs(5));
+    assert!(stamps[0].cluster.since(Default::default()) >= Nanos::from_secs(5));
 }
 
 #[test]

@@ -3,18 +3,18 @@
 use std::cell::Cell;
 
 use tollgate_limiter::*;
-use tollgate_replica::call::{Call, Refusal, Reply};
+use tollgate_replica::call::{Call, ReplicaError, Reply};
 
 use crate::{cluster::Cluster, with_seeds, words::*};
 
 /// Creates a token for permits of these resources.
 pub fn create(cluster: &mut Cluster, name: &str, resources: &str, share_percent: u32) -> TokenId {
     cluster.run_until("the latest rules", |cluster| {
-        cluster.leader().is_some_and(|leader| cluster.replica(leader).machine().rules() == Rules::LATEST)
+        cluster.leader().is_some_and(|leader| cluster.replica(leader).machine().rules() == LogVersion::LATEST)
     });
     let token = Token {
         name: LimitName::new(name).unwrap(),
-        proof: Proof::Secret(SecretHash([name.len() as u8; 32])),
+        proof: Credential::Secret(SecretHash([name.len() as u8; 32])),
         permissions: Permissions { permits: true, ..Permissions::default() },
         resources: vec![ResourcePattern::new(resources).unwrap()],
         consumers: vec![],
@@ -51,7 +51,7 @@ fn a_deposed_leader_refuses_nobody_for_what_it_does_not_know() {
         cluster.run(3_000);
         for call in [release, acquire] {
             let reply = cluster.reply(call);
-            assert!(matches!(reply, Some(Err(Refusal::NotLeader { .. }))), "seed {seed}: {reply:?}");
+            assert!(matches!(reply, Some(Err(ReplicaError::NotLeader { .. }))), "seed {seed}: {reply:?}");
         }
     });
     assert!(led_still.get() > 0, "no seed shows it");

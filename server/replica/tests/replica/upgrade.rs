@@ -1,6 +1,6 @@
 //! Members of two versions in one cluster.
 
-use tollgate_limiter::Rules;
+use tollgate_limiter::LogVersion;
 use tollgate_replica::{
     fatal::Fatal,
     replica::{Replica, ReplicaConfig},
@@ -11,12 +11,12 @@ use crate::{cluster::Cluster, with_seeds, words::*};
 /// Three members of the first version, and a resource.
 fn outdated(seed: u64) -> Cluster {
     let mut cluster = Cluster::found(seed, 3);
-    (1..=3).for_each(|id| cluster.install(id, Rules::FIRST));
+    (1..=3).for_each(|id| cluster.install(id, LogVersion::FIRST));
     cluster.ask(create(1_000));
     cluster
 }
 
-fn follow(cluster: &Cluster, rules: Rules) -> bool {
+fn follow(cluster: &Cluster, rules: LogVersion) -> bool {
     (1..=3).all(|id| cluster.replica(id).machine().rules() == rules)
 }
 
@@ -26,13 +26,13 @@ fn the_log_follows_new_rules_once_all_members_know_them() {
         let mut cluster = outdated(seed);
         let leader = cluster.elect();
         for id in (1..=3).filter(|id| *id != leader) {
-            cluster.install(id, Rules::LATEST);
+            cluster.install(id, LogVersion::LATEST);
             granted(&cluster.ask(acquire("")));
             cluster.run(2_000);
-            assert!(follow(&cluster, Rules::FIRST), "seed {seed}: an old member could not follow");
+            assert!(follow(&cluster, LogVersion::FIRST), "seed {seed}: an old member could not follow");
         }
-        cluster.install(leader, Rules::LATEST);
-        cluster.run_until("the new rules", |cluster| follow(cluster, Rules::LATEST));
+        cluster.install(leader, LogVersion::LATEST);
+        cluster.run_until("the new rules", |cluster| follow(cluster, LogVersion::LATEST));
         granted(&cluster.ask(acquire("")));
         cluster.converge();
     });
@@ -45,16 +45,16 @@ fn a_member_that_is_away_is_waited_for() {
         let away = cluster.follower();
         cluster.crash(away, 0);
         for id in (1..=3).filter(|id| *id != away) {
-            cluster.install(id, Rules::LATEST);
+            cluster.install(id, LogVersion::LATEST);
             granted(&cluster.ask(acquire("")));
         }
         cluster.run(5_000);
         let leader = cluster.elect();
-        assert_eq!(cluster.replica(leader).machine().rules(), Rules::FIRST, "seed {seed}");
+        assert_eq!(cluster.replica(leader).machine().rules(), LogVersion::FIRST, "seed {seed}");
         cluster.restart(away);
         cluster.converge();
-        cluster.install(away, Rules::LATEST);
-        cluster.run_until("the new rules", |cluster| follow(cluster, Rules::LATEST));
+        cluster.install(away, LogVersion::LATEST);
+        cluster.run_until("the new rules", |cluster| follow(cluster, LogVersion::LATEST));
     });
 }
 
@@ -62,14 +62,14 @@ fn a_member_that_is_away_is_waited_for() {
 fn a_version_that_is_too_old_for_its_log_does_not_start() {
     let mut cluster = Cluster::found(1, 3);
     cluster.ask(create(1_000));
-    cluster.run_until("the latest rules", |cluster| follow(cluster, Rules::LATEST));
+    cluster.run_until("the latest rules", |cluster| follow(cluster, LogVersion::LATEST));
     let found = cluster.disk(1).clone().load();
     let config = ReplicaConfig {
         id: 1,
         incarnation: 1_001,
         snapshot_log_bytes: 1 << 20,
         message_bytes: 1 << 20,
-        rules: Rules::FIRST,
+        rules: LogVersion::FIRST,
         seed: None,
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());

@@ -2,7 +2,7 @@
 
 use tollgate_limiter::*;
 use tollgate_replica::{
-    call::{Call, FullQueue, Refusal, Reply},
+    call::{Call, FullQueue, ReplicaError, Reply},
     members::NodeId,
 };
 
@@ -21,7 +21,7 @@ fn reply(cluster: &Cluster, call: CallNumber) -> Option<&Reply> {
     cluster.reply(call).map(|result| result.as_ref().unwrap())
 }
 
-fn denial(reply: Option<&Reply>) -> (&Denial, Span) {
+fn denial(reply: Option<&Reply>) -> (&Denial, Nanos) {
     if let Some(Reply::Command { result: answer, waited }) = reply
         && let Ok(CommandOutcome::Denied(denial)) = &**answer
     {
@@ -42,7 +42,7 @@ fn commit_index(cluster: &Cluster, leader: NodeId) -> u64 {
     cluster.replica(leader).status().commit_index
 }
 
-fn bucket(capacity: u64, period: Span) -> Resource {
+fn bucket(capacity: u64, period: Nanos) -> Resource {
     let bucket = TokenBucket { capacity, refill_amount: 1, refill_period: period };
     with_limit("tokens", LimitKind::TokenBucket(bucket))
 }
@@ -86,7 +86,7 @@ fn a_slot_that_is_released_with_a_refusal_goes_to_a_call_that_is_not_refused() {
             cluster.run(100);
             call
         });
-        let (wait, concerns) = (Some(Span::from_secs(1_500)), Some(vec![CallLabel::Operation]));
+        let (wait, concerns) = (Some(Nanos::from_secs(1_500)), Some(vec![CallLabel::Operation]));
         let answer = Some(Box::new(VendorAnswer { wait, concerns, ..VendorAnswer::default() }));
         let release = Release { answer, ..Release::with(permit, CallOutcome::Throttled) };
         cluster.call(leader, command(Command::Release(release)));
@@ -126,7 +126,7 @@ fn a_lease_that_runs_out_lets_the_next_one_go() {
 /// The simulator measures no rates, so it is here that the seeded bug has to be noticed.
 #[test]
 fn those_who_wait_for_a_bucket_that_saves_nothing_up_get_its_whole_rate() {
-    let second = Span::from_secs(1);
+    let second = Nanos::from_secs(1);
     let leaky = LimitKind::LeakyBucket(LeakyBucket { amount: 700, period: second });
     let token =
         LimitKind::TokenBucket(TokenBucket { capacity: 1, refill_amount: 700, refill_period: second });
@@ -143,7 +143,7 @@ fn those_who_wait_for_a_bucket_that_saves_nothing_up_get_its_whole_rate() {
 #[test]
 fn a_small_bucket_gives_its_whole_rate_though_it_keeps_room_for_late_calls() {
     for capacity in [2, 3, 4, 6, 8, 12, 16] {
-        let bucket = TokenBucket { capacity, refill_amount: 700, refill_period: Span::from_secs(1) };
+        let bucket = TokenBucket { capacity, refill_amount: 700, refill_period: Nanos::from_secs(1) };
         let granted = granted_in_half_a_second(1, &LimitKind::TokenBucket(bucket));
         assert!(granted >= 330, "{granted} with a capacity of {capacity}");
     }
@@ -152,7 +152,7 @@ fn a_small_bucket_gives_its_whole_rate_though_it_keeps_room_for_late_calls() {
 /// Of 700 a second.
 fn granted_in_half_a_second(seed: u64, bucket: &LimitKind) -> usize {
     let mut cluster = Cluster::found(seed, 3);
-    let dispatch_tolerance = Span::from_millis(500);
+    let dispatch_tolerance = Nanos::from_millis(500);
     let leader = define(&mut cluster, Resource { dispatch_tolerance, ..with_limit("paced", bucket.clone()) });
     let calls: Vec<_> = (0..400).map(|_| cluster.call(leader, waiting("", MINUTE_MS))).collect();
     cluster.run(500);
@@ -192,7 +192,7 @@ fn passed_on_in_half_a_second(seed: u64) -> usize {
 fn a_refill_lets_as_many_go_as_it_has_room_for() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);
-        let leader = define(&mut cluster, bucket(1, Span::from_millis(400)));
+        let leader = define(&mut cluster, bucket(1, Nanos::from_millis(400)));
         let began_ms = cluster.now_ms;
         let calls: Vec<_> = (0..6).map(|_| cluster.call(leader, waiting("", MINUTE_MS))).collect();
         for (number, call) in (0..).zip(calls) {
@@ -210,9 +210,9 @@ fn a_window_that_opens_lets_them_go() {
     let mut cluster = Cluster::found(1, 3);
     let window = FixedWindow {
         amount: 1,
-        period: Span::from_secs(5),
+        period: Nanos::from_secs(5),
         anchor: Anchor::FirstRequest,
-        max_clock_skew: Span::ZERO,
+        max_clock_skew: Nanos::ZERO,
     };
     let leader = define(&mut cluster, with_limit("window", LimitKind::FixedWindow(window)));
     granted(&cluster.ask(acquire("")));
@@ -225,7 +225,7 @@ fn a_window_that_opens_lets_them_go() {
 fn the_end_of_a_pause_and_a_raised_limit_let_them_go() {
     let mut cluster = Cluster::found(1, 3);
     let leader = define(&mut cluster, with_slots(1));
-    let pause = Pause { left: Some(Span::from_secs(3)), reason: Label::default() };
+    let pause = Pause { left: Some(Nanos::from_secs(3)), reason: Label::default() };
     let order = PauseResource { resource: resource(), key: Label::default(), pause };
     cluster.ask(command(Command::PauseResource(order)));
     let call = cluster.call(leader, waiting("", MINUTE_MS));
@@ -255,8 +255,8 @@ fn the_wait_ends_with_a_denial_that_says_what_was_waited_for() {
         assert!((2_000..=2_010).contains(&took_ms), "seed {seed}: {took_ms}");
         let (denial, waited) = denial(reply(&cluster, call));
         assert_eq!(denial.limit, LimitName::new("slots").ok());
-        assert!(denial.retry_after.is_some_and(|after| after > Span::from_secs(50)));
-        assert!((Span::from_millis(3_000)..=Span::from_millis(3_010)).contains(&waited), "{waited}");
+        assert!(denial.retry_after.is_some_and(|after| after > Nanos::from_secs(50)));
+        assert!((Nanos::from_millis(3_000)..=Nanos::from_millis(3_010)).contains(&waited), "{waited}");
     });
 }
 
@@ -324,14 +324,14 @@ fn requests_of_the_same_moment_that_find_no_room_at_apply_wait_on() {
 #[test]
 fn a_newcomer_does_not_overtake_however_little_it_asks_for() {
     let mut cluster = Cluster::found(1, 3);
-    let leader = define(&mut cluster, bucket(10, Span::from_millis(100)));
+    let leader = define(&mut cluster, bucket(10, Nanos::from_millis(100)));
     granted(&cluster.ask(with(acquire(""), |acquire| acquire.cost = 10)));
     let large = cluster.call(leader, with(waiting("", MINUTE_MS), |acquire| acquire.cost = 5));
     cluster.run(250);
     let small = cluster.call(leader, acquire(""));
     cluster.run(100);
     let (denial, waited) = denial(reply(&cluster, small));
-    assert_eq!((&denial.reason, waited), (&DenialReason::OthersWait, Span::ZERO));
+    assert_eq!((&denial.reason, waited), (&DenialReason::OthersWait, Nanos::ZERO));
     assert!(granted_after(&mut cluster, large) <= 500);
     // Nobody waits any more: the next small one is decided as ever.
     cluster.run(200);
@@ -352,10 +352,10 @@ fn a_full_queue_refuses_and_says_which() {
     cluster.run(100);
     let full = calls.map(|call| match cluster.reply(call) {
         None => String::new(),
-        Some(Err(Refusal::QueueFull { queue: FullQueue::Consumer(name), max, .. })) => {
+        Some(Err(ReplicaError::QueueFull { queue: FullQueue::Consumer(name), max, .. })) => {
             format!("{name} {max}")
         }
-        Some(Err(Refusal::QueueFull { queue: FullQueue::Resource(name), max, .. })) => {
+        Some(Err(ReplicaError::QueueFull { queue: FullQueue::Resource(name), max, .. })) => {
             format!("{name} {max}")
         }
         other => panic!("{other:?}"),
@@ -384,7 +384,7 @@ fn who_is_refused_at_its_turn_leaves_it_to_the_next() {
     cluster.call(leader, release(holder));
     assert!(granted_after(&mut cluster, next) <= 2 * PROMPT_MS);
     let refused = reply(&cluster, refused).unwrap().answer();
-    assert!(matches!(refused, Some(Err(Rejection::TokenQuotaExceeded { .. }))), "{refused:?}");
+    assert!(matches!(refused, Some(Err(CommandError::TokenQuotaExceeded { .. }))), "{refused:?}");
 }
 
 /// The slot is promised to the first when a pause ends, while a report is on its way that its key is refused.
@@ -394,7 +394,7 @@ fn who_is_denied_at_its_turn_leaves_it_to_the_next() {
         let mut cluster = Cluster::found(1, 3);
         let keys = ["refused", "other"].map(|key| Label::new(key).unwrap());
         let leader = define(&mut cluster, Resource { keys: keys.to_vec(), ..with_slots(1) });
-        let pause = Pause { left: Some(Span::from_secs(1)), reason: Label::default() };
+        let pause = Pause { left: Some(Nanos::from_secs(1)), reason: Label::default() };
         let order = PauseResource { resource: resource(), key: Label::default(), pause };
         cluster.ask(command(Command::PauseResource(order)));
         let calls = keys.clone().map(|key| {
@@ -407,7 +407,7 @@ fn who_is_denied_at_its_turn_leaves_it_to_the_next() {
             key: keys[0].clone(),
             permit: None,
             outcome: CallOutcome::Throttled,
-            answer: VendorAnswer { wait: Some(Span::from_secs(50)), ..VendorAnswer::default() },
+            answer: VendorAnswer { wait: Some(Nanos::from_secs(50)), ..VendorAnswer::default() },
             operation: Label::default(),
             consumer: Label::default(),
             subject: Label::default(),
@@ -436,7 +436,7 @@ fn those_who_wait_are_told_when_the_leader_goes_and_keep_their_turns_at_the_next
         cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|leader| leader != old));
         cluster.run(20);
         for (_, call) in &asked {
-            assert!(matches!(cluster.reply(*call), Some(Err(Refusal::NotLeader { .. }))), "seed {seed}");
+            assert!(matches!(cluster.reply(*call), Some(Err(ReplicaError::NotLeader { .. }))), "seed {seed}");
         }
         // They come again in another order.
         let new = cluster.elect();
@@ -486,7 +486,7 @@ fn a_retry_that_waits_gets_what_an_earlier_try_was_granted_without_standing_in_l
 fn a_leader_that_is_cut_off_lets_nobody_go_and_says_so() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);
-        let old = define(&mut cluster, bucket(1, Span::from_secs(1)));
+        let old = define(&mut cluster, bucket(1, Nanos::from_secs(1)));
         granted(&cluster.ask(acquire("")));
         let calls: Vec<_> = (0..3).map(|_| cluster.call(old, waiting("", MINUTE_MS))).collect();
         cluster.run(10);
@@ -495,7 +495,7 @@ fn a_leader_that_is_cut_off_lets_nobody_go_and_says_so() {
         for call in calls {
             let result = cluster.reply(call);
             assert!(
-                matches!(result, Some(Err(Refusal::NotLeader { .. } | Refusal::OutcomeUnknown))),
+                matches!(result, Some(Err(ReplicaError::NotLeader { .. } | ReplicaError::OutcomeUnknown))),
                 "seed {seed}: {result:?}"
             );
         }
@@ -530,7 +530,7 @@ fn live_figures_tell_who_waits() {
         .collect();
     assert_eq!(reported, [("holds", [0, 1, 0], 1), ("waits", [2, 0, 1], 0)]);
     let oldest = usage.consumers[1].oldest_wait.unwrap();
-    assert!((Span::from_millis(1_000)..Span::from_millis(1_200)).contains(&oldest), "{oldest}");
+    assert!((Nanos::from_millis(1_000)..Nanos::from_millis(1_200)).contains(&oldest), "{oldest}");
 }
 
 #[test]
@@ -545,7 +545,7 @@ fn deleting_the_resource_ends_the_wait() {
     cluster.call(leader, command(Command::DeleteResource(delete)));
     cluster.run(PROMPT_MS);
     let answer = reply(&cluster, call).and_then(Reply::answer);
-    assert_eq!(answer, Some(&Err(Rejection::ResourceNotFound)));
+    assert_eq!(answer, Some(&Err(CommandError::ResourceNotFound)));
 }
 
 #[test]
@@ -574,7 +574,7 @@ fn a_refill_that_comes_while_a_grant_is_on_its_way_is_used_after_it() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);
         // It refills faster than an entry is applied.
-        let leader = define(&mut cluster, bucket(1, Span::from_millis(3)));
+        let leader = define(&mut cluster, bucket(1, Nanos::from_millis(3)));
         let calls: Vec<_> = (0..100).map(|_| cluster.call(leader, waiting("", MINUTE_MS))).collect();
         let began_ms = cluster.now_ms;
         for call in calls {

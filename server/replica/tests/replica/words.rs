@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tollgate_limiter::*;
 use tollgate_replica::call::{Call, Query, Reply, Wait};
 
-pub const LEASE: Span = Span::from_secs(60);
+pub const LEASE: Nanos = Nanos::from_secs(60);
 
 /// A resource with so many slots, and nothing else.
 pub fn create(slots: u32) -> Call {
@@ -19,39 +19,17 @@ pub fn with_slots(slots: u32) -> Resource {
             slots,
             lease_default: LEASE,
             lease_max: LEASE,
-            grace: Span::ZERO,
-            counts_after: Span::ZERO,
-            quarantine: Span::ZERO,
+            grace: Nanos::ZERO,
+            counts_after: Nanos::ZERO,
+            quarantine: Nanos::ZERO,
         }),
     )
 }
 
 /// A resource with one limit.
 pub fn with_limit(name: &str, kind: LimitKind) -> Resource {
-    let limit = Limit {
-        name: LimitName::new(name).unwrap(),
-        operations: Vec::new(),
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 1,
-        shadow: false,
-        renamed_from: None,
-        kind,
-    };
-    Resource {
-        name: resource(),
-        limits: vec![limit],
-        keys: Vec::new(),
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::from_secs(60),
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
-    }
+    let limit = Limit::new(LimitName::new(name).unwrap(), kind);
+    Resource::new(resource(), vec![limit])
 }
 
 /// The first try of a request; without an id if it is empty.
@@ -70,7 +48,7 @@ pub fn waiting(request_id: &str, max_wait_ms: u64) -> Call {
 
 /// A later try of a request that has waited.
 pub fn waiting_again(request_id: &str, attempt: u32, max_wait_ms: u64, waited_for_ms: u64) -> Call {
-    let (max_wait, waited_for) = (Span::from_millis(max_wait_ms), Span::from_millis(waited_for_ms));
+    let (max_wait, waited_for) = (Nanos::from_millis(max_wait_ms), Nanos::from_millis(waited_for_ms));
     let command = Command::from(request(request_id));
     Call::Command { command, attempt, wait: Some(Wait { max_wait, waited_for }) }
 }

@@ -7,8 +7,8 @@ use tollgate_definitions::{
     text::visible,
 };
 use tollgate_limiter::{
-    Acquire, Command, Dimension, LEASE_MAX, LEASE_MIN, Label, MAX_AMOUNT, Priority, RequestId, ResourceName,
-    Span,
+    Acquire, Command, Dimension, LEASE_MAX, LEASE_MIN, Label, MAX_AMOUNT, Nanos, Priority, RequestId,
+    ResourceName,
 };
 use tollgate_proto::v1;
 use tollgate_replica::call::{Call, Wait};
@@ -19,7 +19,7 @@ use crate::bearer;
 /// Entries of `amounts`, at most.
 const AMOUNTS_MAX: usize = 16;
 /// The longest `max_wait` that a request can state.
-const MAX_WAIT: Span = Span::from_secs(3600);
+const MAX_WAIT: Nanos = Nanos::from_secs(3600);
 
 pub(super) const PRIORITIES: &str = "PRIORITY_HIGH, PRIORITY_MEDIUM or PRIORITY_LOW";
 
@@ -83,11 +83,11 @@ pub fn max_wait(request: &v1::AcquirePermitRequest) -> Duration {
 /// How long the request may wait in the queue; `None` if it may not. A `waited_for` is never refused as too long: a client
 /// that states too much only ends its own wait sooner.
 fn wait(fields: &mut Fields, request: &v1::AcquirePermitRequest, queue_wait_max: Duration) -> Option<Wait> {
-    let max_wait = fields.span_within("max_wait", request.max_wait, Span::ZERO..=MAX_WAIT);
-    let waited_for = fields.span_or("waited_for", request.waited_for, Span::ZERO);
+    let max_wait = fields.span_within("max_wait", request.max_wait, Nanos::ZERO..=MAX_WAIT);
+    let waited_for = fields.span_or("waited_for", request.waited_for, Nanos::ZERO);
     let max_wait = max_wait?;
     let waited_for = waited_for.min(max_wait);
-    let queue_wait_max = Span(u64::try_from(queue_wait_max.as_nanos()).unwrap_or(u64::MAX));
+    let queue_wait_max = Nanos(u64::try_from(queue_wait_max.as_nanos()).unwrap_or(u64::MAX));
     (!max_wait.is_zero()).then(|| Wait { max_wait: max_wait.min(waited_for + queue_wait_max), waited_for })
 }
 
@@ -136,7 +136,7 @@ pub(super) fn priority(priority: v1::Priority) -> Priority {
 }
 
 /// A lease that a client asks for.
-pub(super) fn lease(fields: &mut Fields, lease: Option<prost_types::Duration>) -> Option<Span> {
+pub(super) fn lease(fields: &mut Fields, lease: Option<prost_types::Duration>) -> Option<Nanos> {
     fields.span_within("lease", lease, LEASE_MIN..=LEASE_MAX)
 }
 

@@ -6,10 +6,10 @@ use tollgate_definitions::{
 };
 use tollgate_limiter::{
     CallResult, CoalesceKey, CoalesceKeyPrefix, CoalesceKeys, Command, CommandOutcome, InvalidateResults,
-    ResourceName, ResultBytes, SharedResult, Span,
+    Nanos, ResourceName, ResultBytes, SharedResult,
 };
 use tollgate_proto::v1;
-use tollgate_replica::call::{Refusal, Reply};
+use tollgate_replica::call::{ReplicaError, Reply};
 
 use super::decision;
 use crate::status::Failure;
@@ -73,7 +73,7 @@ pub fn invalidation(request: &v1::InvalidateResultsRequest) -> Result<Command, I
 }
 
 /// The response with the result of another client's call.
-pub fn shared(result: SharedResult, waited: Span) -> v1::SharedResult {
+pub fn shared(result: SharedResult, waited: Nanos) -> v1::SharedResult {
     v1::SharedResult {
         result: result.bytes.as_slice().to_vec(),
         age: Some(duration(result.age)),
@@ -82,7 +82,7 @@ pub fn shared(result: SharedResult, waited: Span) -> v1::SharedResult {
 }
 
 /// The response to an invalidation: how many results were dropped.
-pub fn invalidated(reply: Result<Reply, Refusal>) -> Result<v1::InvalidateResultsResponse, Failure> {
+pub fn invalidated(reply: Result<Reply, ReplicaError>) -> Result<v1::InvalidateResultsResponse, Failure> {
     match decision::outcome(reply)? {
         CommandOutcome::Invalidated(invalidated) => Ok(v1::InvalidateResultsResponse { invalidated }),
         other => Err(Failure::mismatch(&other)),

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use tollgate_definitions::message::{call_scope, circuit, duration, pace, pause, refusal_reason};
 use tollgate_limiter::{
-    Acquire, BudgetCause, CommandOutcome, CommandResult, Denial, DenialReason, ExhaustedLimit, Grant,
-    LimitUsage, Rejection, ResourceName, Slot, Span,
+    Acquire, BudgetCause, CommandError, CommandOutcome, CommandResult, Denial, DenialReason, ExhaustedLimit,
+    Grant, LimitUsage, Nanos, ResourceName, Slot,
 };
 use tollgate_proto::v1;
-use tollgate_replica::call::{FullQueue, Refusal, Reply};
+use tollgate_replica::call::{FullQueue, ReplicaError, Reply};
 
 use super::{coalesce::shared, permit::permit_id};
 use crate::status::Failure;
@@ -31,8 +31,8 @@ impl RequestContext {
 
     /// The refusal of a request that the node cancels because it shuts down. If the request is granted nevertheless, the
     /// permit is given back; but a client that retries with the same request id may still get that grant as the response.
-    pub fn refusal_on_shutdown(&self) -> Refusal {
-        if self.has_id() { Refusal::OutcomeUnknown } else { Refusal::ShuttingDown }
+    pub fn refusal_on_shutdown(&self) -> ReplicaError {
+        if self.has_id() { ReplicaError::OutcomeUnknown } else { ReplicaError::ShuttingDown }
     }
 
     /// The resource that the request names.
@@ -51,12 +51,12 @@ impl RequestContext {
 }
 
 /// Whether a request is refused because its token has its share of what the request needs.
-pub fn is_over_quota(reply: &Result<Reply, Refusal>) -> bool {
+pub fn is_over_quota(reply: &Result<Reply, ReplicaError>) -> bool {
     match reply {
         Ok(Reply::Command { result: answer, .. }) => {
-            matches!(**answer, Err(Rejection::TokenQuotaExceeded { .. }))
+            matches!(**answer, Err(CommandError::TokenQuotaExceeded { .. }))
         }
-        Err(Refusal::QueueFull { queue, .. }) => *queue == FullQueue::Token,
+        Err(ReplicaError::QueueFull { queue, .. }) => *queue == FullQueue::Token,
         _ => false,
     }
 }
@@ -64,7 +64,7 @@ pub fn is_over_quota(reply: &Result<Reply, Refusal>) -> bool {
 /// The response to an acquire.
 pub fn acquired(
     request: &RequestContext,
-    reply: Result<Reply, Refusal>,
+    reply: Result<Reply, ReplicaError>,
 ) -> Result<v1::AcquirePermitResponse, Failure> {
     use v1::acquire_permit_response::Decision;
     let (answer, waited) = answer(reply?)?;
@@ -84,7 +84,7 @@ pub fn acquired(
 }
 
 /// The response to a renewal: the new lease.
-pub fn renewed(reply: Result<Reply, Refusal>) -> Result<v1::RenewPermitResponse, Failure> {
+pub fn renewed(reply: Result<Reply, ReplicaError>) -> Result<v1::RenewPermitResponse, Failure> {
     match outcome(reply)? {
         CommandOutcome::Renewed(lease) => Ok(v1::RenewPermitResponse { lease: Some(duration(lease)) }),
         other => Err(Failure::mismatch(&other)),
@@ -92,7 +92,7 @@ pub fn renewed(reply: Result<Reply, Refusal>) -> Result<v1::RenewPermitResponse,
 }
 
 /// The response to a release.
-pub fn released(reply: Result<Reply, Refusal>) -> Result<v1::ReleasePermitResponse, Failure> {
+pub fn released(reply: Result<Reply, ReplicaError>) -> Result<v1::ReleasePermitResponse, Failure> {
     match outcome(reply)? {
         CommandOutcome::Released(held_for) => {
             Ok(v1::ReleasePermitResponse { held_for: Some(duration(held_for)), understood: None })
@@ -102,13 +102,13 @@ pub fn released(reply: Result<Reply, Refusal>) -> Result<v1::ReleasePermitRespon
 }
 
 /// The result of a command, out of a reply of any kind.
-pub fn outcome(reply: Result<Reply, Refusal>) -> Result<CommandOutcome, Failure> {
+pub fn outcome(reply: Result<Reply, ReplicaError>) -> Result<CommandOutcome, Failure> {
     let (answer, _) = answer(reply?)?;
     Ok((*answer)?)
 }
 
 /// The limiter's answer, and how long the request waited in the queue.
-fn answer(reply: Reply) -> Result<(Box<CommandResult>, Span), Failure> {
+fn answer(reply: Reply) -> Result<(Box<CommandResult>, Nanos), Failure> {
     match reply {
         Reply::Command { result: answer, waited } => Ok((answer, waited)),
         other => Err(Failure::mismatch(&other)),
@@ -193,7 +193,7 @@ fn exhausted(limit: ExhaustedLimit) -> v1::ExhaustedLimit {
         amount: limit.amount,
         available: limit.available,
         requested: limit.requested,
-        retry_after: Some(limit.retry_after).filter(|wait| *wait < Span::MAX).map(duration),
+        retry_after: Some(limit.retry_after).filter(|wait| *wait < Nanos::MAX).map(duration),
         budget_cause: budget_cause(limit.budget).into(),
     }
 }

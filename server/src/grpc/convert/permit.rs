@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use tollgate_definitions::message::{Fields, Invalid};
-use tollgate_limiter::{CallOutcome, Command, MAX_AMOUNT, PermitId, Rejection, Release, Renew};
+use tollgate_limiter::{CallOutcome, Command, CommandError, MAX_AMOUNT, PermitId, Release, Renew};
 use tollgate_proto::v1;
 use tollgate_replica::call::Call;
 use tollgate_vendors::feedback::{FeedbackContext, InterpretedFeedback, interpret};
@@ -39,7 +39,7 @@ pub fn parse_id(text: &str) -> Result<PermitId, Failure> {
     // Only the exact text that `permit_id` produces is accepted: no upper case, no sign, no leading zeros.
     permit
         .filter(|permit| permit_id(*permit) == text)
-        .ok_or_else(|| Failure::from(Rejection::PermitNotFound).naming(text))
+        .ok_or_else(|| Failure::from(CommandError::PermitNotFound).naming(text))
 }
 
 /// Reads and checks a renewal.

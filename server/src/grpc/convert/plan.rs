@@ -6,7 +6,7 @@ use tollgate_definitions::{
     text::visible,
 };
 use tollgate_limiter::{
-    Label, NANOS_PER_SECOND, Rejection, ResourceName, Span, StepEstimate, Violation, WallTime, Work,
+    CommandError, Label, NANOS_PER_SECOND, Nanos, ResourceName, StepEstimate, Violation, WallTime, Work,
     WorkEstimate, WorkRejection, WorkStep,
 };
 use tollgate_proto::v1;
@@ -21,8 +21,8 @@ const STEPS_MAX: usize = 16;
 const CALLS_PER_RECORD_MAX: u64 = 1_000;
 const RECORDS_PER_CALL_MAX: u64 = 10_000;
 
-const CALL_DURATION: Span = Span::from_secs(1);
-const CALL_DURATION_MAX: Span = Span::from_secs(24 * 3600);
+const CALL_DURATION: Nanos = Nanos::from_secs(1);
+const CALL_DURATION_MAX: Nanos = Nanos::from_secs(24 * 3600);
 
 /// Reads and checks the work.
 pub fn work(request: v1::EstimateWorkRequest) -> Result<Work, Invalid> {
@@ -55,7 +55,7 @@ fn step(fields: &mut Fields, wire: v1::WorkStep, records: u64) -> Option<WorkSte
     let cost = cost(fields, wire.cost);
     let amounts = amounts(fields, &wire.amounts);
     let key = fields.name("key", Label::new(&visible(&wire.key)));
-    let lasts = fields.span_within("call_duration", wire.call_duration, Span::ZERO..=CALL_DURATION_MAX);
+    let lasts = fields.span_within("call_duration", wire.call_duration, Nanos::ZERO..=CALL_DURATION_MAX);
     Some(WorkStep {
         resource: resource?,
         operation: operation?,
@@ -80,11 +80,11 @@ fn calls(fields: &mut Fields, wire: &v1::WorkStep, records: u64) -> u64 {
 }
 
 /// What is wrong with the work, with the names of the request's fields; and the index of the step at fault.
-pub fn rejection(rejected: WorkRejection) -> (Rejection, usize) {
+pub fn rejection(rejected: WorkRejection) -> (CommandError, usize) {
     let step = rejected.step as usize;
     let rejection = match rejected.rejection {
-        Rejection::Invalid(Violation { field, problem, .. }) if field != "consumer" => {
-            Rejection::Invalid(Violation::new(format!("steps[{step}].{field}"), problem))
+        CommandError::Invalid(Violation { field, problem, .. }) if field != "consumer" => {
+            CommandError::Invalid(Violation::new(format!("steps[{step}].{field}"), problem))
         }
         rejection => rejection,
     };

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use prost::Message;
 use prost_types::Duration;
 use tollgate_definitions::message::definition;
-use tollgate_limiter::{Command, PermitId, Priority, Span, StoredResource};
+use tollgate_limiter::{Command, Nanos, PermitId, Priority, StoredResource};
 use tollgate_proto::v1;
 use tollgate_replica::call::Call;
 use tollgate_vendors::feedback::FeedbackContext;
@@ -125,8 +125,8 @@ fn figures_stay_small_enough_to_be_read() {
         consumer: text.clone(),
         subject: text.clone(),
         operation: text.clone(),
-        held_for: Span(1),
-        lease_left: Span(1),
+        held_for: Nanos(1),
+        lease_left: Nanos(1),
     };
     let limit = tollgate_limiter::LimitName::new(&"l".repeat(64)).unwrap();
     let of = tollgate_limiter::BudgetUse {
@@ -140,7 +140,7 @@ fn figures_stay_small_enough_to_be_read() {
     let budget = tollgate_limiter::BudgetFigures {
         budget: limit.clone(),
         open: true,
-        changes_in: Some(Span(1)),
+        changes_in: Some(Nanos(1)),
         uses: vec![of; 3_200],
     };
     let consumer = tollgate_limiter::ConsumerFigures {

@@ -4,12 +4,12 @@ use std::fmt;
 
 use tollgate_definitions::message::{Fields, Invalid, duration};
 use tollgate_limiter::{
-    BadName, Label, Permissions, Proof, ResourcePattern, SecretHash, Span, Token, TokenName, WallTime,
+    BadName, Credential, Label, Nanos, Permissions, ResourcePattern, SecretHash, Token, TokenName, WallTime,
 };
 use tollgate_proto::v1::{self, Permission};
 
 /// A hundred years: beyond that, none is meant to end.
-const VALID_MAX: Span = Span::from_secs(100 * 365 * 86_400);
+const VALID_MAX: Nanos = Nanos::from_secs(100 * 365 * 86_400);
 
 /// One wrong field.
 pub fn invalid(field: &str, problem: impl fmt::Display) -> Invalid {
@@ -30,7 +30,7 @@ fn read(fields: &mut Fields, wire: v1::Token, hash: SecretHash, now: WallTime) -
     let consumers = names(fields, "consumers", &wire.consumers, 0, consumer);
     let permissions = permissions(fields, &wire.permissions);
     let certificate = fields.name("certificate", Label::new(&wire.certificate.to_ascii_lowercase()));
-    let valid_for = fields.span_within("valid_for", wire.valid_for, Span::from_secs(1)..=VALID_MAX);
+    let valid_for = fields.span_within("valid_for", wire.valid_for, Nanos::from_secs(1)..=VALID_MAX);
     let share_percent = match wire.share_percent {
         0 => Token::SHARE_PERCENT_DEFAULT,
         stated => fields.within("share_percent", stated.into(), 1..=100) as u32,
@@ -38,7 +38,11 @@ fn read(fields: &mut Fields, wire: v1::Token, hash: SecretHash, now: WallTime) -
     let certificate = certificate?;
     Some(Token {
         name: name?,
-        proof: if certificate.is_empty() { Proof::Secret(hash) } else { Proof::Certificate(certificate) },
+        proof: if certificate.is_empty() {
+            Credential::Secret(hash)
+        } else {
+            Credential::Certificate(certificate)
+        },
         permissions,
         resources,
         consumers,
@@ -100,7 +104,7 @@ pub fn to_wire(token: &Token, now: WallTime) -> v1::Token {
         (reading, Permission::Reading),
         (administration, Permission::Administration),
     ];
-    let left = |end: WallTime| duration(Span(u64::try_from(end.0 - now.0).unwrap_or_default()));
+    let left = |end: WallTime| duration(Nanos(u64::try_from(end.0 - now.0).unwrap_or_default()));
     v1::Token {
         name: token.name.to_string(),
         resources: token.resources.iter().map(ToString::to_string).collect(),
@@ -111,8 +115,8 @@ pub fn to_wire(token: &Token, now: WallTime) -> v1::Token {
             .collect(),
         consumers: token.consumers.iter().map(ToString::to_string).collect(),
         certificate: match &token.proof {
-            Proof::Certificate(name) => name.to_string(),
-            Proof::Secret(_) => String::new(),
+            Credential::Certificate(name) => name.to_string(),
+            Credential::Secret(_) => String::new(),
         },
         valid_for: token.ends_at.map(left),
         share_percent: token.share_percent,

@@ -29,8 +29,8 @@ fn released(result: &[u8]) -> v1::ReleasePermitRequest {
 /// Another has made every call.
 fn shared(_: &Call) -> Played {
     let bytes = ResultBytes::new(&[7; LARGEST]).unwrap();
-    let answer = Box::new(Ok(CommandOutcome::Shared(SharedResult { bytes, age: Span::from_secs(3) })));
-    Some(Ok(Reply::Command { result: answer, waited: Span::from_secs(2) }))
+    let answer = Box::new(Ok(CommandOutcome::Shared(SharedResult { bytes, age: Nanos::from_secs(3) })));
+    Some(Ok(Reply::Command { result: answer, waited: Nanos::from_secs(2) }))
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn what_is_asked_reaches_the_replica() {
         panic!("{commands:?}")
     };
     let result = |bytes: &[u8], ttl| Some(CallResult { bytes: ResultBytes::new(bytes).unwrap(), ttl });
-    assert_eq!(found.result, result(&[7; LARGEST], Span::from_secs(60)));
+    assert_eq!(found.result, result(&[7; LARGEST], Nanos::from_secs(60)));
     assert_eq!(
         (&absent.result, absent.outcome),
         (&result(b"", CallResult::TTL_MIN), CallOutcome::ClientError)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tollgate_limiter::{Limiter, Rules, Stamp};
+use tollgate_limiter::{Limiter, LogVersion, Stamp};
 use tollgate_replica::call::ClusterView;
 use tollgate_vendors::preset::Presets;
 use tonic::Code;
@@ -31,10 +31,10 @@ lease_max = "60s"
 
 /// A replica of one, whose time goes on by a millisecond with each call.
 pub(super) fn limiter() -> impl FnMut(&Call) -> Played + Send + 'static {
-    let mut limiter = Limiter::new(Rules::LATEST);
+    let mut limiter = Limiter::new(LogVersion::LATEST);
     let mut stamp = Stamp::default();
     move |call| {
-        stamp = stamp.after(Span::from_millis(1));
+        stamp = stamp.after(Nanos::from_millis(1));
         Some(Ok(match call {
             Call::Command { command, .. } => {
                 let mut answers = Vec::new();
@@ -58,7 +58,7 @@ pub(super) fn limiter() -> impl FnMut(&Call) -> Played + Send + 'static {
             }
             Call::CountWork(work) => match limiter.resource(stamp, &work.resource) {
                 Some(_) => Reply::WorkCounted,
-                None => Err(Rejection::ResourceNotFound).into(),
+                None => Err(CommandError::ResourceNotFound).into(),
             },
             Call::Query(Query::Estimate(work)) => {
                 Reply::Estimate(Box::new(limiter.estimate(stamp, work, &[])))

@@ -28,11 +28,11 @@ use tokio::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tollgate_limiter::{
-    Command, CommandOutcome, Denial, DenialReason, Grant, Label, LimitName, PermitId, Rejection, Span,
+    Command, CommandError, CommandOutcome, Denial, DenialReason, Grant, Label, LimitName, Nanos, PermitId,
 };
 use tollgate_proto::v1;
 use tollgate_replica::{
-    call::{Call, PendingCall, Query, Refusal, Reply},
+    call::{Call, PendingCall, Query, ReplicaError, Reply},
     handle::{Status, replica_handle},
     members::{Member, Members, NodeId},
     replies::{Replies, ReplySender},
@@ -54,7 +54,7 @@ use crate::{
 const THIS: NodeId = 1;
 
 /// The reply of the replica; `None`: it never replies.
-pub(crate) type Played = Option<Result<Reply, Refusal>>;
+pub(crate) type Played = Option<Result<Reply, ReplicaError>>;
 
 /// A node that is served, and the calls that reached its replica. It stops when this is dropped.
 pub(crate) struct Rig {
@@ -155,7 +155,7 @@ struct Nobody;
 
 impl Forward for Nobody {
     fn forward(&self, _: NodeId, calls: Vec<Call>) -> Replies {
-        Replies::refused(calls.len(), &Refusal::NotLeader { leader: None })
+        Replies::refused(calls.len(), &ReplicaError::NotLeader { leader: None })
     }
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn by_cost(call: &Call) -> Played {
         0..100 => Ok(CommandOutcome::Granted(Grant {
             permit: PermitId(acquire.cost),
             key: Label::default(),
-            use_within: Some(Span::from_millis(500)),
+            use_within: Some(Nanos::from_millis(500)),
             lease: None,
             slots: Default::default(),
             usage: Default::default(),
@@ -188,11 +188,11 @@ pub(crate) fn by_cost(call: &Call) -> Played {
         100 => Ok(CommandOutcome::Denied(Denial {
             limit: LimitName::new("daily").ok(),
             exhausted: vec![],
-            retry_after: Some(Span::from_millis(1500)),
+            retry_after: Some(Nanos::from_millis(1500)),
             reason: DenialReason::LimitExhausted,
             alternative: 0,
         })),
-        _ => Err(Rejection::ResourceNotFound),
+        _ => Err(CommandError::ResourceNotFound),
     };
     Some(Ok(answer.into()))
 }
@@ -203,8 +203,10 @@ fn not_found(call: &Call) -> Played {
         return Some(Ok(Reply::FeedbackRules(Box::default())));
     }
     let rejection = match call {
-        Call::Command { command: Command::Renew(_) | Command::Release(_), .. } => Rejection::PermitNotFound,
-        _ => Rejection::ResourceNotFound,
+        Call::Command { command: Command::Renew(_) | Command::Release(_), .. } => {
+            CommandError::PermitNotFound
+        }
+        _ => CommandError::ResourceNotFound,
     };
     Some(Ok(Err(rejection).into()))
 }

@@ -38,23 +38,23 @@ async fn patience_ends_before_the_deadline_and_never_beyond_what_was_asked() {
     let rig = Rig::leading(by_cost).await;
     // Without a deadline there is time for all of it.
     let wait = ask_within(&rig, patient(30), None).await;
-    assert_eq!(wait, Wait { max_wait: Span::from_secs(30), waited_for: Span::ZERO });
+    assert_eq!(wait, Wait { max_wait: Nanos::from_secs(30), waited_for: Nanos::ZERO });
     let wait = ask_within(&rig, patient(3600), None).await;
-    assert_eq!(wait.max_wait, Span::from_secs(3600));
+    assert_eq!(wait.max_wait, Nanos::from_secs(3600));
     // A deadline is kept with a margin for the denial and its way.
     let wait = ask_within(&rig, patient(30), Some(Duration::from_secs(10))).await;
-    assert!((Span::from_millis(9_500)..Span::from_millis(9_800)).contains(&wait.max_wait), "{wait:?}");
+    assert!((Nanos::from_millis(9_500)..Nanos::from_millis(9_800)).contains(&wait.max_wait), "{wait:?}");
     let wait = ask_within(&rig, patient(1), Some(Duration::from_millis(200))).await;
-    assert!((Span::from_millis(80)..Span::from_millis(180)).contains(&wait.max_wait), "{wait:?}");
+    assert!((Nanos::from_millis(80)..Nanos::from_millis(180)).contains(&wait.max_wait), "{wait:?}");
     // What was waited before counts, and leaves as much time to this try.
     let again = v1::AcquirePermitRequest { waited_for: seconds(20), ..patient(60) };
     let wait = ask_within(&rig, again, Some(Duration::from_secs(10))).await;
-    assert_eq!(wait.waited_for, Span::from_secs(20));
-    assert!((Span::from_millis(29_500)..Span::from_millis(29_800)).contains(&wait.max_wait), "{wait:?}");
+    assert_eq!(wait.waited_for, Nanos::from_secs(20));
+    assert!((Nanos::from_millis(29_500)..Nanos::from_millis(29_800)).contains(&wait.max_wait), "{wait:?}");
     // No more of it is believed than may be waited.
     let boasting = v1::AcquirePermitRequest { waited_for: seconds(86_400), ..patient(60) };
     let wait = ask_within(&rig, boasting, None).await;
-    assert_eq!((wait.before(), wait.left()), (Span::from_secs(60), Span::ZERO));
+    assert_eq!((wait.before(), wait.left()), (Nanos::from_secs(60), Nanos::ZERO));
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn wrong_waits_are_refused_by_field() {
 
 #[tokio::test]
 async fn answers_tell_how_long_was_waited() {
-    let waited = Span::from_millis(2_500);
+    let waited = Nanos::from_millis(2_500);
     let rig = Rig::leading(move |call| match by_cost(call) {
         Some(Ok(Reply::Command { result: answer, .. })) => {
             Some(Ok(Reply::Command { result: answer, waited }))
@@ -111,7 +111,7 @@ async fn a_full_queue_says_which_and_when_to_come_back() {
         (FullQueue::Cluster, "cluster"),
     ];
     for (queue, subject) in queues {
-        let refusal = Refusal::QueueFull { queue, max: 7, retry_after: Span::from_secs(1) };
+        let refusal = ReplicaError::QueueFull { queue, max: 7, retry_after: Nanos::from_secs(1) };
         let rig = Rig::leading(move |_| Some(Err(refusal.clone()))).await;
         let status = rig.permits().acquire_permit(patient(9)).await.unwrap_err();
         assert_eq!(status.code(), Code::ResourceExhausted);
@@ -129,7 +129,7 @@ async fn a_batch_without_a_deadline_has_time_for_the_longest_wait() {
     let requests = vec![patient(5), patient(600), acquire(1)];
     rig.permits().acquire_permits(v1::AcquirePermitsRequest { requests }).await.unwrap();
     let waits: Vec<_> = rig.calls.lock().iter().map(|call| call.wait().map(|wait| wait.max_wait)).collect();
-    assert_eq!(waits, [Some(Span::from_secs(5)), Some(Span::from_secs(600)), None]);
+    assert_eq!(waits, [Some(Nanos::from_secs(5)), Some(Nanos::from_secs(600)), None]);
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use tollgate_definitions::{json as definition, message::definition as parse};
-use tollgate_limiter::{Rejection, StoredResource, Violation};
+use tollgate_limiter::{CommandError, StoredResource, Violation};
 use tollgate_proto::v1;
 use tollgate_replica::call::{Call, Query, Reply};
 use tollgate_vendors::preset::Presets;
@@ -58,7 +58,8 @@ async fn an_error_names_the_field_and_changes_nothing() {
 #[tokio::test]
 async fn what_does_not_fit_the_resource_is_a_conflict() {
     let violation = || Violation::new("lease", "must be 1 ms to 10 min");
-    let site = Site::from(Rig::leading(move |_| Some(Ok(Err(Rejection::Invalid(violation())).into()))).await);
+    let site =
+        Site::from(Rig::leading(move |_| Some(Ok(Err(CommandError::Invalid(violation())).into()))).await);
     let (status, _, answer) = post(&site, "/v1/permits", r#"{"resource":"a","lease":900}"#).await;
     assert_eq!((status, &answer["error"]["fields"][0]["field"]), (StatusCode::CONFLICT, &json!("lease")));
 

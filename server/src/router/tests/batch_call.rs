@@ -20,8 +20,8 @@ fn asked(script: &Script) -> Vec<(NodeId, Call)> {
 
 #[tokio::test(start_paused = true)]
 async fn what_was_not_decided_is_asked_again_and_nothing_else() {
-    let hint = Err(Refusal::NotLeader { leader: Some(3) });
-    let unknown = || Err(Refusal::OutcomeUnknown);
+    let hint = Err(ReplicaError::NotLeader { leader: Some(3) });
+    let unknown = || Err(ReplicaError::OutcomeUnknown);
     let (router, script, _inside) = router(Some(2), [reply(), hint, unknown(), unknown(), reply(), reply()]);
     let calls = [query(), Call::RemoveMember(9), acquire(Some("a")), acquire(None)];
     let mut answers = batch_of(&router, calls);
@@ -50,7 +50,7 @@ async fn each_has_its_own_time() {
     let seconds = |seconds| (query(), Duration::from_secs(seconds));
     let began = tokio::time::Instant::now();
     let mut answers = router.call_batch(vec![seconds(3), seconds(1), seconds(3)]);
-    let late = |index| (index, Err(Refusal::DeadlineExceeded));
+    let late = |index| (index, Err(ReplicaError::DeadlineExceeded));
     assert_eq!(answers.next().await, Some(vec![late(1)]));
     assert_eq!(began.elapsed().as_secs(), 1);
     assert_eq!(answers.next().await, Some(vec![late(0), late(2)]));
@@ -60,7 +60,7 @@ async fn each_has_its_own_time() {
 
 #[tokio::test(start_paused = true)]
 async fn one_is_given_up_at_any_try() {
-    let (router, script, _inside) = router(Some(2), [Err(Refusal::NotLeader { leader: None })]);
+    let (router, script, _inside) = router(Some(2), [Err(ReplicaError::NotLeader { leader: None })]);
     let mut answers = batch_of(&router, [query(), query()]);
     assert!(answers.next().now_or_never().is_none());
     tokio::time::sleep(RETRY_PAUSE * 2).await;
@@ -75,7 +75,7 @@ async fn one_is_given_up_at_any_try() {
 
 #[tokio::test(start_paused = true)]
 async fn those_that_wait_keep_their_turn_and_their_id() {
-    let (router, script, _inside) = router(Some(2), [Err(Refusal::OutcomeUnknown), reply()]);
+    let (router, script, _inside) = router(Some(2), [Err(ReplicaError::OutcomeUnknown), reply()]);
     script.delays.lock().push_back(Duration::from_secs(5));
     assert_eq!(all(batch_of(&router, [waiting(None)])).await, [(0, reply())]);
     let asked = asked(&script);
@@ -85,7 +85,7 @@ async fn those_that_wait_keep_their_turn_and_their_id() {
     };
     assert!(id(&asked[0].1).is_some());
     assert_eq!(id(&asked[0].1), id(&asked[1].1));
-    assert_eq!(waited_for(&asked[0].1), Span::from_secs(1));
+    assert_eq!(waited_for(&asked[0].1), Nanos::from_secs(1));
     let again = waited_for(&asked[1].1);
-    assert!(Span::from_secs(6) <= again && again < Span::from_millis(6_100), "{again}");
+    assert!(Nanos::from_secs(6) <= again && again < Nanos::from_millis(6_100), "{again}");
 }

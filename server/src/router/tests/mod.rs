@@ -5,7 +5,7 @@ mod batch_call;
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use tollgate_limiter::{Acquire, Command, PermitId, RequestId, ResourceName, Span};
+use tollgate_limiter::{Acquire, Command, Nanos, PermitId, RequestId, ResourceName};
 use tollgate_replica::{
     call::{CallNumber, MemberRefusal, Query, Reply, Wait},
     handle::{ReplicaInbox, replica_handle},
@@ -83,7 +83,8 @@ const LONG: Duration = Duration::from_secs(60);
 
 #[tokio::test(start_paused = true)]
 async fn hints_are_followed() {
-    let (router, script, _inside) = router(Some(2), [Err(Refusal::NotLeader { leader: Some(3) }), reply()]);
+    let (router, script, _inside) =
+        router(Some(2), [Err(ReplicaError::NotLeader { leader: Some(3) }), reply()]);
     assert_eq!(router.call(Call::RemoveMember(9), LONG).await, reply());
     let asked: Vec<NodeId> = script.asked.lock().iter().map(|(to, _)| *to).collect();
     assert_eq!(asked, [2, 3]);
@@ -91,7 +92,7 @@ async fn hints_are_followed() {
 
 #[tokio::test(start_paused = true)]
 async fn the_leader_is_asked_for_what_is_not_known_here() {
-    for (here, expected) in [(reply(), vec![]), (Err(Refusal::NotLeader { leader: Some(2) }), vec![2])] {
+    for (here, expected) in [(reply(), vec![]), (Err(ReplicaError::NotLeader { leader: Some(2) }), vec![2])] {
         let (router, script, mut inbox) = router(Some(2), [reply()]);
         let replica = tokio::spawn(async move { inbox.calls.recv().await.unwrap().caller.send(here) });
         assert_eq!(router.call_local_first(query(), LONG).await, reply());
@@ -105,11 +106,11 @@ async fn the_leader_is_asked_for_what_is_not_known_here() {
 async fn without_a_leader_the_answer_comes_within_the_patience() {
     let (router, _, _inside) = router(None, []);
     let began = tokio::time::Instant::now();
-    assert_eq!(router.call(query(), LONG).await, Err(Refusal::NoLeader));
+    assert_eq!(router.call(query(), LONG).await, Err(ReplicaError::NoLeader));
     assert_eq!(began.elapsed(), LEADERLESS_PATIENCE);
     // A shorter deadline is kept.
     let began = tokio::time::Instant::now();
-    assert_eq!(router.call(query(), Duration::from_millis(300)).await, Err(Refusal::NoLeader));
+    assert_eq!(router.call(query(), Duration::from_millis(300)).await, Err(ReplicaError::NoLeader));
     assert_eq!(began.elapsed(), Duration::from_millis(300));
 }
 
@@ -127,7 +128,7 @@ async fn an_election_is_waited_out() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_safe_to_repeat_is_repeated_as_a_later_attempt() {
-    let (router, script, _inside) = router(Some(2), [Err(Refusal::OutcomeUnknown), reply()]);
+    let (router, script, _inside) = router(Some(2), [Err(ReplicaError::OutcomeUnknown), reply()]);
     assert_eq!(router.call(acquire(Some("a")), LONG).await, reply());
     let attempts: Vec<Call> = script.asked.lock().iter().map(|(_, call)| call.clone()).collect();
     let mut second = acquire(Some("a"));
@@ -137,16 +138,18 @@ async fn what_is_safe_to_repeat_is_repeated_as_a_later_attempt() {
 
 #[tokio::test(start_paused = true)]
 async fn what_is_not_safe_to_repeat_is_asked_once() {
-    let (router, script, _inside) = router(Some(2), [Err(Refusal::OutcomeUnknown), reply()]);
-    assert_eq!(router.call(acquire(None), LONG).await, Err(Refusal::OutcomeUnknown));
+    let (router, script, _inside) = router(Some(2), [Err(ReplicaError::OutcomeUnknown), reply()]);
+    assert_eq!(router.call(acquire(None), LONG).await, Err(ReplicaError::OutcomeUnknown));
     assert_eq!(script.asked.lock().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outcome_once_unknown_stays_unknown_when_the_leader_is_gone() {
     // A question has changed nothing, whatever became of it.
-    for (call, expected) in [(acquire(Some("a")), Refusal::OutcomeUnknown), (query(), Refusal::NoLeader)] {
-        let (router, _, inbox) = router(Some(2), [Err(Refusal::OutcomeUnknown)]);
+    for (call, expected) in
+        [(acquire(Some("a")), ReplicaError::OutcomeUnknown), (query(), ReplicaError::NoLeader)]
+    {
+        let (router, _, inbox) = router(Some(2), [Err(ReplicaError::OutcomeUnknown)]);
         let call = tokio::spawn(async move { router.call(call, LONG).await });
         tokio::task::yield_now().await;
         inbox.status.send_modify(|status| status.leader = None);
@@ -156,36 +159,40 @@ async fn an_outcome_once_unknown_stays_unknown_when_the_leader_is_gone() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outcome_once_unknown_stays_unknown_when_the_next_leader_refuses() {
-    let overloaded = Refusal::Overloaded { retry_after: Span::from_millis(50) };
-    for refusal in [overloaded, Refusal::StorageFull] {
-        let (router, _, _inside) = router(Some(2), [Err(Refusal::OutcomeUnknown), Err(refusal.clone())]);
-        assert_eq!(router.call(acquire(Some("a")), LONG).await, Err(Refusal::OutcomeUnknown), "{refusal}");
+    let overloaded = ReplicaError::Overloaded { retry_after: Nanos::from_millis(50) };
+    for refusal in [overloaded, ReplicaError::StorageFull] {
+        let (router, _, _inside) = router(Some(2), [Err(ReplicaError::OutcomeUnknown), Err(refusal.clone())]);
+        assert_eq!(
+            router.call(acquire(Some("a")), LONG).await,
+            Err(ReplicaError::OutcomeUnknown),
+            "{refusal}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unreachable_leader_is_given_up_within_the_patience() {
-    let unreachable = std::iter::repeat_n(Err(Refusal::NotLeader { leader: None }), 10_000);
+    let unreachable = std::iter::repeat_n(Err(ReplicaError::NotLeader { leader: None }), 10_000);
     let (router, _, _inside) = router(Some(2), unreachable);
     let began = tokio::time::Instant::now();
-    assert_eq!(router.call(query(), LONG).await, Err(Refusal::NoLeader));
+    assert_eq!(router.call(query(), LONG).await, Err(ReplicaError::NoLeader));
     assert!(began.elapsed() <= LEADERLESS_PATIENCE);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_leader_is_waited_for_until_the_deadline() {
     let (router, _, _inside) = router(Some(2), []);
-    assert_eq!(router.call(acquire(Some("a")), LONG).await, Err(Refusal::DeadlineExceeded));
-    assert_eq!(router.call(query(), LONG).await, Err(Refusal::NoAnswer), "a question changes nothing");
+    assert_eq!(router.call(acquire(Some("a")), LONG).await, Err(ReplicaError::DeadlineExceeded));
+    assert_eq!(router.call(query(), LONG).await, Err(ReplicaError::NoAnswer), "a question changes nothing");
 }
 
 fn waiting(request_id: Option<&str>) -> Call {
     let Call::Command { command, .. } = acquire(request_id) else { unreachable!("it is a command") };
-    let wait = Wait { max_wait: Span::from_secs(30), waited_for: Span::from_secs(1) };
+    let wait = Wait { max_wait: Nanos::from_secs(30), waited_for: Nanos::from_secs(1) };
     Call::Command { command, attempt: 0, wait: Some(wait) }
 }
 
-fn waited_for(call: &Call) -> Span {
+fn waited_for(call: &Call) -> Nanos {
     call.wait().unwrap().waited_for
 }
 
@@ -193,14 +200,14 @@ fn waited_for(call: &Call) -> Span {
 async fn a_request_that_waits_is_asked_again_with_the_time_that_it_has_waited() {
     let (router, script, inbox) = router(Some(2), []);
     let lose = |refusal| script.answers.lock().push_back(Err(refusal));
-    lose(Refusal::NotLeader { leader: Some(3) });
-    lose(Refusal::OutcomeUnknown);
+    lose(ReplicaError::NotLeader { leader: Some(3) });
+    lose(ReplicaError::OutcomeUnknown);
     script.answers.lock().push_back(reply());
     let began = tokio::time::Instant::now();
     script.delays.lock().extend([5_000, 7_000, 0].map(Duration::from_millis));
     assert_eq!(router.call(waiting(Some("a")), LONG).await, reply());
     let asked = script.asked.lock().clone();
-    let expected = [0, 5_000 + 10, 12_000 + 20].map(|ms| Span::from_secs(1) + Span::from_millis(ms));
+    let expected = [0, 5_000 + 10, 12_000 + 20].map(|ms| Nanos::from_secs(1) + Nanos::from_millis(ms));
     let stated: Vec<_> = asked.iter().map(|(_, call)| waited_for(call)).collect();
     // Timers are precise to a millisecond.
     for (stated, expected) in stated.iter().zip(expected) {
@@ -215,7 +222,7 @@ async fn a_request_that_waits_is_asked_again_with_the_time_that_it_has_waited() 
 
 #[tokio::test(start_paused = true)]
 async fn time_without_a_leader_counts_as_waited() {
-    let (router, script, inbox) = router(None, [Err(Refusal::NotLeader { leader: None }), reply()]);
+    let (router, script, inbox) = router(None, [Err(ReplicaError::NotLeader { leader: None }), reply()]);
     let lead = |leader| inbox.status.send_modify(|status| status.leader = leader);
     let second = || tokio::time::sleep(Duration::from_secs(1));
     let call = tokio::spawn(async move { router.call(waiting(Some("a")), LONG).await });
@@ -232,7 +239,7 @@ async fn time_without_a_leader_counts_as_waited() {
     let [first, then] = stated[..] else { panic!("{stated:?}") };
     // Each includes the second that the request came with. Timers are precise to a millisecond.
     for (stated, seconds) in [(first, 2), (then, 8)] {
-        let off = stated.as_nanos().abs_diff(Span::from_secs(seconds).as_nanos());
+        let off = stated.as_nanos().abs_diff(Nanos::from_secs(seconds).as_nanos());
         assert!(off <= 20_000_000, "{stated} instead of {seconds} s");
     }
 }
@@ -246,7 +253,7 @@ fn attempt(call: &Call) -> u32 {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_waits_without_an_id_is_given_one_and_keeps_it() {
-    let (router, script, _inside) = router(Some(2), [Err(Refusal::OutcomeUnknown), reply()]);
+    let (router, script, _inside) = router(Some(2), [Err(ReplicaError::OutcomeUnknown), reply()]);
     assert_eq!(router.call(waiting(None), LONG).await, reply());
     let ids: Vec<_> = script
         .asked
@@ -262,7 +269,7 @@ async fn a_request_that_waits_without_an_id_is_given_one_and_keeps_it() {
 
 #[tokio::test(start_paused = true)]
 async fn patience_without_a_leader_counts_from_the_loss_of_the_one_that_had_the_request() {
-    let (router, script, inbox) = router(Some(2), [Err(Refusal::NotLeader { leader: None })]);
+    let (router, script, inbox) = router(Some(2), [Err(ReplicaError::NotLeader { leader: None })]);
     script.delays.lock().push_back(Duration::from_secs(20));
     let call = tokio::spawn(async move {
         let began = tokio::time::Instant::now();
@@ -271,6 +278,6 @@ async fn patience_without_a_leader_counts_from_the_loss_of_the_one_that_had_the_
     tokio::time::sleep(Duration::from_secs(10)).await;
     inbox.status.send_modify(|status| status.leader = None);
     let (answer, elapsed) = call.await.unwrap();
-    assert_eq!(answer, Err(Refusal::NoLeader));
+    assert_eq!(answer, Err(ReplicaError::NoLeader));
     assert_eq!(elapsed.as_secs(), 22, "{elapsed:?}");
 }

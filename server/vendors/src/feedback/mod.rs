@@ -4,7 +4,7 @@
 mod parsed_response;
 
 use tollgate_definitions::message::duration;
-use tollgate_limiter::{CallOutcome, HoldBack, Label, Pause, ReportedLimit, Resource, Span, VendorAnswer};
+use tollgate_limiter::{CallOutcome, Label, Nanos, Pause, ReportedLimit, Resource, VendorAnswer};
 use tollgate_proto::v1;
 
 pub use self::parsed_response::FeedbackContext;
@@ -68,8 +68,11 @@ fn by_status(status: u32) -> CallOutcome {
 fn vendor_answer(reading: &ParsedResponse, status: u32, jitter: u64) -> VendorAnswer {
     let report = &reading.report;
     let nanos = report.retry_after.map(|wait| u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX));
-    let wait = nanos.map(|nanos| Span(nanos).min(HoldBack::LONGEST)).filter(|wait| *wait >= Pause::SHORTEST);
-    let jittered = |wait: Span| Span(wait.0 + wait.0 / 10_000 * jitter.min(1_000)).min(HoldBack::LONGEST);
+    let wait = nanos
+        .map(|nanos| Nanos(nanos).min(VendorAnswer::LONGEST_WAIT))
+        .filter(|wait| *wait >= Pause::SHORTEST);
+    let jittered =
+        |wait: Nanos| Nanos(wait.0 + wait.0 / 10_000 * jitter.min(1_000)).min(VendorAnswer::LONGEST_WAIT);
     let reason = format!("{} answered {status}", reading.vendor);
     // This text is a valid label: the name of a vendor and a status are short, and have no control characters.
     let reason = Label::new(&reason).unwrap_or_default();

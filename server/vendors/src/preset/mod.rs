@@ -49,7 +49,7 @@ mod read;
 
 use std::fmt;
 
-use crate::{Profile, Sign};
+use crate::{Profile, RefusalPattern};
 use jiff::civil::Date;
 use serde_json::Value;
 use tollgate_definitions::toml_reader::Fault;
@@ -94,7 +94,7 @@ impl Preset {
     /// Whether it has signs with an error code, but no `code_at` to find that code in a body: such signs match only if the
     /// client states the code itself.
     pub fn needs_codes_of_clients(&self) -> bool {
-        let has_code = |sign: &Sign| {
+        let has_code = |sign: &RefusalPattern| {
             sign.code.as_ref().or(sign.code_contains.as_ref()).is_some_and(|code| !code.is_empty())
         };
         self.code_at.is_empty() && self.profile.signs.iter().any(has_code)

@@ -36,7 +36,7 @@
 
 use std::time::Duration;
 
-use crate::{Condition, HeaderMeaning, HeaderRule, Profile, Sign, TimeFormat};
+use crate::{Condition, HeaderMeaning, HeaderRule, Profile, RefusalPattern, TimeFormat};
 use http::HeaderName;
 use tollgate_definitions::{
     file::limit::span,
@@ -88,7 +88,7 @@ pub fn profile<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Profi
     let headers = headers.into_iter().filter_map(|section| header(reader, section)).collect();
     let mut signs: Vec<_> = signs.into_iter().filter_map(|section| sign(reader, section)).collect();
     if !signs.iter().any(|sign| sign.status == TOO_MANY_REQUESTS) {
-        signs.push(Sign::status(TOO_MANY_REQUESTS));
+        signs.push(RefusalPattern::status(TOO_MANY_REQUESTS));
     }
     Profile { headers, signs, ..Profile::default() }
 }
@@ -162,12 +162,12 @@ fn condition<'i>(reader: &mut Reader<'i>, of: &mut Section<'_, 'i>, key: &str) -
     Some(Condition { header: header?, value })
 }
 
-fn sign<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<Sign> {
+fn sign<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<RefusalPattern> {
     let status = reader.integer(&mut section, "status").unwrap_or(0);
     if !(100..600).contains(&status) {
         reader.reject(&section, "status", "must be an HTTP status: 100 to 599");
     }
-    let sign = Sign {
+    let sign = RefusalPattern {
         status,
         code: reader.text(&mut section, "code"),
         code_contains: reader.text(&mut section, "code_contains"),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tollgate_limiter::CallLabel;
 use tollgate_vendors::{
-    Condition, HeaderMeaning, HeaderRule, IGNORED_MAX, Profile, Report, Sign, TimeFormat, VALUE_BYTES_MAX,
-    VendorResponse,
+    Condition, HeaderMeaning, HeaderRule, IGNORED_MAX, Profile, RefusalPattern, Report, TimeFormat,
+    VALUE_BYTES_MAX, VendorResponse,
 };
 
 use crate::{limit, received_at, rule};
@@ -31,11 +31,19 @@ fn profile() -> Profile {
             rule("retry-after-ms", HeaderMeaning::RetryAfter(TimeFormat::Milliseconds)),
         ],
         signs: vec![
-            Sign::status(429),
-            Sign { code: Some("DAILY".to_owned()), limit: Some(daily), ..Sign::status(403) },
-            Sign { header: Some(condition("x-reason", "rate")), limit: Some(minute), ..Sign::status(400) },
-            Sign { wait: Some(Duration::from_secs(2)), ..Sign::status(423) },
-            Sign { default_wait: Some(Duration::from_secs(60)), ..Sign::status(420) },
+            RefusalPattern::status(429),
+            RefusalPattern {
+                code: Some("DAILY".to_owned()),
+                limit: Some(daily),
+                ..RefusalPattern::status(403)
+            },
+            RefusalPattern {
+                header: Some(condition("x-reason", "rate")),
+                limit: Some(minute),
+                ..RefusalPattern::status(400)
+            },
+            RefusalPattern { wait: Some(Duration::from_secs(2)), ..RefusalPattern::status(423) },
+            RefusalPattern { default_wait: Some(Duration::from_secs(60)), ..RefusalPattern::status(420) },
         ],
         ..Profile::default()
     }
@@ -61,8 +69,10 @@ fn a_sign_needs_all_that_it_names() {
 #[test]
 fn a_sign_may_need_a_header_of_any_value() {
     let there = Condition { header: http::header::RETRY_AFTER, value: None };
-    let profile =
-        Profile { signs: vec![Sign { header: Some(there), ..Sign::status(503) }], ..Profile::default() };
+    let profile = Profile {
+        signs: vec![RefusalPattern { header: Some(there), ..RefusalPattern::status(503) }],
+        ..Profile::default()
+    };
     for (headers, limited) in [
         (vec![], false),
         (vec![("Retry-After", "17")], true),
@@ -83,7 +93,7 @@ fn a_profile_names_the_headers_that_matter() {
             only_if: Some(condition("x-kind")),
             ..rule("x-left", HeaderMeaning::Cost)
         }],
-        signs: vec![Sign { header: Some(condition("x-reason")), ..Sign::status(429) }],
+        signs: vec![RefusalPattern { header: Some(condition("x-reason")), ..RefusalPattern::status(429) }],
         ..Profile::default()
     };
     for header in ["X-Left", "x-kind", "X-REASON", "retry-after", "Retry-After"] {
@@ -121,12 +131,12 @@ fn a_refusal_names_its_limit() {
 fn a_sign_may_need_a_part_of_a_message_or_the_absence_of_a_code() {
     let profile = |sign| Profile { signs: vec![sign], ..Profile::default() };
     let text = |text: &str| Some(text.to_owned());
-    let limited = |sign: &Sign, codes: &[&str]| {
+    let limited = |sign: &RefusalPattern, codes: &[&str]| {
         profile(sign.clone())
             .read(&VendorResponse { status: 403, headers: &[], codes }, received_at())
             .limited
     };
-    let part = Sign { code_contains: text("Rate limit"), ..Sign::status(403) };
+    let part = RefusalPattern { code_contains: text("Rate limit"), ..RefusalPattern::status(403) };
     for (codes, expected) in [
         (&["FORBIDDEN", "You exceeded a secondary rate LIMIT."][..], true),
         (&["rate_limit"], false),
@@ -135,11 +145,11 @@ fn a_sign_may_need_a_part_of_a_message_or_the_absence_of_a_code() {
         assert_eq!(limited(&part, codes), expected, "{codes:?}");
     }
     // Any code and message in the body counts, not just the first.
-    let any = Sign { code: text("LIMIT"), ..Sign::status(403) };
+    let any = RefusalPattern { code: text("LIMIT"), ..RefusalPattern::status(403) };
     assert!(limited(&any, &["error", "LIMIT"]) && !limited(&any, &["LIMITS"]));
-    let except = Sign { except_codes: vec!["lock".to_owned()], ..Sign::status(403) };
+    let except = RefusalPattern { except_codes: vec!["lock".to_owned()], ..RefusalPattern::status(403) };
     assert!(limited(&except, &[]) && limited(&except, &["other"]) && !limited(&except, &["other", "lock"]));
-    let none = Sign { code: text(""), ..Sign::status(403) };
+    let none = RefusalPattern { code: text(""), ..RefusalPattern::status(403) };
     assert!(limited(&none, &[]) && limited(&none, &[""]) && !limited(&none, &["other"]));
 }
 
@@ -244,7 +254,7 @@ fn dated() -> Profile {
             rule("x-reset", HeaderMeaning::Reset(Some(daily), format)),
             rule("x-other-reset", HeaderMeaning::Reset(None, format)),
         ],
-        signs: vec![Sign::status(429)],
+        signs: vec![RefusalPattern::status(429)],
         ..Profile::default()
     }
 }
@@ -292,9 +302,13 @@ fn a_reset_may_be_of_a_limit_without_a_name() {
 #[test]
 fn the_last_sign_that_says_so_tells_whom_a_refusal_concerns() {
     let concerns = |labels: &[CallLabel]| Some(labels.to_vec());
-    let user = Sign { concerns: concerns(&[CallLabel::Subject]), ..Sign::status(429) };
-    let project = Sign { code: Some("PROJECT".to_owned()), concerns: concerns(&[]), ..Sign::status(429) };
-    let profile = Profile { signs: vec![user, project, Sign::status(429)], ..Profile::default() };
+    let user = RefusalPattern { concerns: concerns(&[CallLabel::Subject]), ..RefusalPattern::status(429) };
+    let project = RefusalPattern {
+        code: Some("PROJECT".to_owned()),
+        concerns: concerns(&[]),
+        ..RefusalPattern::status(429)
+    };
+    let profile = Profile { signs: vec![user, project, RefusalPattern::status(429)], ..Profile::default() };
     assert_eq!(read(&profile, 429, &[], "").concerns, concerns(&[CallLabel::Subject]));
     assert_eq!(read(&profile, 429, &[], "PROJECT").concerns, concerns(&[]));
     assert_eq!(read(&Profile::standard(), 429, &[], "").concerns, None);
@@ -302,7 +316,7 @@ fn the_last_sign_that_says_so_tells_whom_a_refusal_concerns() {
 
 #[test]
 fn a_message_may_say_when_to_retry() {
-    let sign = Sign { time_follows: Some("Retry after".to_owned()), ..Sign::status(429) };
+    let sign = RefusalPattern { time_follows: Some("Retry after".to_owned()), ..RefusalPattern::status(429) };
     let profile = Profile { signs: vec![sign], ..Profile::default() };
     let wait = |message| read(&profile, 429, &[], message).retry_after.map(|wait| wait.as_secs());
     assert_eq!(wait("Too many.  Retry after 2026-11-22T10:15:00.000Z (Mail sending)"), Some(900));

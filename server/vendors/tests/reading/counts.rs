@@ -1,7 +1,7 @@
 //! Counts, pairs and lists.
 
 use tollgate_vendors::{
-    COUNT_MAX, HeaderMeaning, HeaderRule, Problem, Profile, Standing, TimeFormat, VendorResponse,
+    COUNT_MAX, HeaderMeaning, HeaderRule, Problem, Profile, ReportedFigures, TimeFormat, VendorResponse,
 };
 
 use crate::{limit, only_problem, read, received_at, rule};
@@ -76,7 +76,10 @@ fn of_what_is_said_twice_the_strictest_counts() {
     };
     let report = Profile { headers, ..Profile::default() }.read(&answer, received_at());
     let resets_in = Some(std::time::Duration::from_secs(30));
-    assert_eq!(report.standings["hourly"], Standing { limit: Some(80), remaining: Some(9), resets_in });
+    assert_eq!(
+        report.standings["hourly"],
+        ReportedFigures { limit: Some(80), remaining: Some(9), resets_in }
+    );
     assert_eq!((report.cost, report.ignored.len()), (Some(8), 0));
 }
 

@@ -2,8 +2,8 @@
 
 use tollgate_definitions::message::definition;
 use tollgate_limiter::{
-    Acquire, CallOutcome, Command, CommandOutcome, Label, Limiter, Release, Resource, Rules, Span, Stamp,
-    WallTime,
+    Acquire, CallOutcome, Command, CommandOutcome, Label, Limiter, LogVersion, Nanos, Release, Resource,
+    Stamp, WallTime,
 };
 use tollgate_proto::v1::VendorFeedback;
 use tollgate_vendors::{
@@ -47,7 +47,7 @@ impl Fleet {
         let wall = WallTime(received_at().as_nanosecond().try_into().unwrap());
         let now = Stamp { wall, ..Stamp::default() };
         let mut fleet =
-            Fleet { limiter: Limiter::new(Rules::LATEST), resource, presets: presets.clone(), now };
+            Fleet { limiter: Limiter::new(LogVersion::LATEST), resource, presets: presets.clone(), now };
         fleet.apply(fleet.resource.clone().into());
         fleet
     }
@@ -66,7 +66,7 @@ impl Fleet {
     }
 
     pub fn after_seconds(mut self, seconds: u64) -> Fleet {
-        self.now = self.now.after(Span::from_secs(seconds));
+        self.now = self.now.after(Nanos::from_secs(seconds));
         self
     }
 

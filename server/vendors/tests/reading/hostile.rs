@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use proptest::{collection::vec, prelude::*};
 use tollgate_vendors::{
-    COUNT_MAX, Condition, HeaderMeaning, HeaderRule, IGNORED_MAX, Profile, Sign, TimeFormat, VendorResponse,
-    WAIT_MAX,
+    COUNT_MAX, Condition, HeaderMeaning, HeaderRule, IGNORED_MAX, Profile, RefusalPattern, TimeFormat,
+    VendorResponse, WAIT_MAX,
 };
 
 use crate::{limit, rule};
@@ -80,7 +80,7 @@ proptest! {
         code in "\\PC{0,5}",
         received_at in instant(),
     ) {
-        let profile = Profile { headers: rules, signs: vec![Sign::status(429)], ..Profile::default() };
+        let profile = Profile { headers: rules, signs: vec![RefusalPattern::status(429)], ..Profile::default() };
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_slice())).collect();
         let report = profile.read(&VendorResponse { status, headers: &headers, codes: &[&code] }, received_at);
         prop_assert_eq!(report.limited, status == 429);
@@ -103,7 +103,7 @@ proptest! {
         headers in vec((prop::sample::select(&NAMES[..]), value()), 1..6),
         received_at in instant(),
     ) {
-        let profile = Profile { headers: rules, signs: vec![Sign::status(429)], ..Profile::default() };
+        let profile = Profile { headers: rules, signs: vec![RefusalPattern::status(429)], ..Profile::default() };
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_slice())).collect();
         let read = |headers| profile.read(&VendorResponse { status: 429, headers, codes: &[] }, received_at);
         let (fewer, more) = (read(&headers[1..]), read(&headers));

@@ -6,7 +6,7 @@ use std::{fs, path::Path, time::Duration};
 
 use jiff::Timestamp;
 use tollgate_limiter::CallLabel;
-use tollgate_vendors::{Profile, Report, Sign, VendorResponse, preset::Presets};
+use tollgate_vendors::{Profile, RefusalPattern, Report, VendorResponse, preset::Presets};
 
 use crate::received_at;
 
@@ -93,7 +93,9 @@ fn every_sign_of_a_refusal_has_a_recorded_one() {
     for preset in Presets::embedded().iter() {
         let refusals = refusals(&preset.vendor);
         // HTTP itself documents the plain 429.
-        let is_plain = |sign: &Sign| Sign { concerns: None, ..sign.clone() } == Sign::status(429);
+        let is_plain = |sign: &RefusalPattern| {
+            RefusalPattern { concerns: None, ..sign.clone() } == RefusalPattern::status(429)
+        };
         for sign in preset.profile.signs.iter().filter(|sign| !is_plain(sign)) {
             let profile = Profile { signs: vec![sign.clone()], ..Profile::default() };
             let is_shown =

@@ -7,7 +7,7 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
-use tollgate_limiter::{CommandOutcome, Span};
+use tollgate_limiter::{CommandOutcome, Nanos};
 use tollgate_sim::history::{Call, ClientId, History, OpId, Reply};
 
 use super::{tally::Tally, way::Way};
@@ -31,21 +31,21 @@ struct Notes {
     history: History,
     tally: Tally,
     /// What was not answered yet, by when it was asked.
-    open: BTreeSet<(Span, OpId)>,
+    open: BTreeSet<(Nanos, OpId)>,
     /// When that was asked which those who aim at the leader gave up, after all their tries.
-    given_up: Vec<Span>,
+    given_up: Vec<Nanos>,
     drought: Drought,
 }
 
 /// How long nothing was granted.
 #[derive(Clone, Copy, Debug, Default)]
 struct Drought {
-    since: Span,
-    longest: Span,
+    since: Nanos,
+    longest: Nanos,
 }
 
 impl Drought {
-    fn ends(&mut self, at: Span) {
+    fn ends(&mut self, at: Nanos) {
         self.longest = self.longest.max(at.saturating_sub(self.since));
         self.since = at;
     }
@@ -54,8 +54,8 @@ impl Drought {
 /// The grant that was asked for last, of those that were answered.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastGrant {
-    invoked_at: Span,
-    replied_at: Span,
+    invoked_at: Nanos,
+    replied_at: Nanos,
 }
 
 /// An operation whose answer is awaited.
@@ -64,7 +64,7 @@ pub struct Invoked {
     op: OpId,
     way: Way,
     /// When it was asked.
-    pub at: Span,
+    pub at: Nanos,
 }
 
 impl Default for Recorder {
@@ -82,8 +82,8 @@ impl Default for Recorder {
 
 impl Recorder {
     /// Since the beginning.
-    pub fn now(&self) -> Span {
-        Span(u64::try_from(self.began.elapsed().as_nanos()).expect("no run takes 584 years"))
+    pub fn now(&self) -> Nanos {
+        Nanos(u64::try_from(self.began.elapsed().as_nanos()).expect("no run takes 584 years"))
     }
 
     /// A client asks, in its way.
@@ -132,26 +132,26 @@ impl Recorder {
     }
 
     /// How much of what was asked in this time was given up so far by clients that aim at the leader.
-    pub fn given_up(&self, from: Span, to: Span) -> u64 {
+    pub fn given_up(&self, from: Nanos, to: Nanos) -> u64 {
         let notes = self.notes.lock();
         notes.given_up.iter().filter(|asked_at| (from..=to).contains(*asked_at)).count() as u64
     }
 
     /// Waits until everything that was asked by then is answered.
-    pub async fn answered(&self, by: Span) {
+    pub async fn answered(&self, by: Nanos) {
         while self.is_open(by) {
             sleep(POLL).await;
         }
     }
 
-    fn is_open(&self, by: Span) -> bool {
+    fn is_open(&self, by: Nanos) -> bool {
         self.notes.lock().open.first().is_some_and(|(asked_at, _)| *asked_at <= by)
     }
 
     /// From now on, [`longest_drought`](Recorder::longest_drought) is measured.
     pub fn begin_drought(&self) {
         let mut notes = self.notes.lock();
-        notes.drought = Drought { since: self.now(), longest: Span::ZERO };
+        notes.drought = Drought { since: self.now(), longest: Nanos::ZERO };
     }
 
     /// The longest time without a grant, from its beginning or a grant to the next one.
@@ -165,7 +165,7 @@ impl Recorder {
     }
 
     /// How long it took from this moment on until a permit was granted that was asked for after it.
-    pub async fn recovery_since(&self, since: Span) -> Duration {
+    pub async fn recovery_since(&self, since: Nanos) -> Duration {
         let mut grants = self.grants.subscribe();
         let granted = grants.wait_for(|grant| grant.invoked_at > since).await;
         let granted = *granted.expect("this has the sender");

@@ -7,7 +7,7 @@ use prost_types::Duration;
 use tollgate_client::v1::{
     Budget, BudgetShare, Concurrency, FixedWindow, Limit, Resource, SlidingWindow, TokenBucket, limit::Kind,
 };
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 /// A few slots under short leases, so that there is a crowd and leases do end.
 pub const SLOTS: &str = "torture/slots";
@@ -26,13 +26,13 @@ pub const WINDOWS: &str = "torture/windows";
 pub const KEPT: &str = "torture/kept";
 
 /// The lease that clients of [`SLOTS`] ask for.
-pub const LEASE: Span = Span::from_millis(1_500);
+pub const LEASE: Nanos = Nanos::from_millis(1_500);
 
 /// How long the server waits after that before it gives the slot to somebody else.
-pub const GRACE: Span = Span::from_millis(300);
+pub const GRACE: Nanos = Nanos::from_millis(300);
 
 /// Longer than any session.
-pub const FOR_EVER: Span = Span::from_secs(24 * 3_600);
+pub const FOR_EVER: Nanos = Nanos::from_secs(24 * 3_600);
 
 /// All resources.
 pub fn resources() -> Vec<Resource> {
@@ -49,12 +49,12 @@ pub fn resources() -> Vec<Resource> {
 }
 
 fn scarce() -> TokenBucket {
-    TokenBucket { capacity: 40, refill_amount: 20, refill_period: wire(Span::from_secs(1)) }
+    TokenBucket { capacity: 40, refill_amount: 20, refill_period: wire(Nanos::from_secs(1)) }
 }
 
 /// The tokens of [`CHANGING`] at first.
 pub fn plenty() -> TokenBucket {
-    TokenBucket { capacity: 100, refill_amount: 300, refill_period: wire(Span::from_secs(1)) }
+    TokenBucket { capacity: 100, refill_amount: 300, refill_period: wire(Nanos::from_secs(1)) }
 }
 
 /// The same resource, with other tokens.
@@ -75,7 +75,7 @@ fn budgets() -> Vec<Budget> {
     vec![few, Budget { name: "others".to_owned(), unbudgeted: true, ..Budget::default() }]
 }
 
-fn slots(slots: u32, lease: Span, grace: Span) -> Concurrency {
+fn slots(slots: u32, lease: Nanos, grace: Nanos) -> Concurrency {
     Concurrency {
         slots,
         lease_default: wire(lease),
@@ -86,17 +86,17 @@ fn slots(slots: u32, lease: Span, grace: Span) -> Concurrency {
 }
 
 fn burst() -> SlidingWindow {
-    SlidingWindow { amount: 40, period: wire(Span::from_secs(2)), resolution: 20 }
+    SlidingWindow { amount: 40, period: wire(Nanos::from_secs(2)), resolution: 20 }
 }
 
 /// Never full: it is there to be debited together with the other, or not at all.
 fn hourly() -> FixedWindow {
-    FixedWindow { amount: 1_000_000, period: wire(Span::from_secs(3_600)), ..FixedWindow::default() }
+    FixedWindow { amount: 1_000_000, period: wire(Nanos::from_secs(3_600)), ..FixedWindow::default() }
 }
 
 fn resource(name: &str, limits: impl IntoIterator<Item = Limit>) -> Resource {
     // What is granted here is used at once, or given back: nothing is still to arrive at a vendor later.
-    let dispatch_tolerance = wire(Span::ZERO);
+    let dispatch_tolerance = wire(Nanos::ZERO);
     Resource {
         name: name.to_owned(),
         limits: limits.into_iter().collect(),
@@ -110,7 +110,7 @@ fn limit(name: &str, kind: Kind) -> Limit {
 }
 
 /// A span on the wire.
-pub fn wire(span: Span) -> Option<Duration> {
+pub fn wire(span: Nanos) -> Option<Duration> {
     Duration::try_from(std::time::Duration::from_nanos(span.0)).ok()
 }
 

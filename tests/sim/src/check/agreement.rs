@@ -8,13 +8,13 @@ use std::{
     sync::Arc,
 };
 
-use tollgate_limiter::Span;
+use tollgate_limiter::Nanos;
 
 use super::Verdict;
-use crate::history::{Applied, Comparison, History, Standing};
+use crate::history::{Applied, Comparison, History, NodePosition};
 
 /// Within which, after healing, all nodes agree.
-const CONVERGENCE: Span = Span::from_secs(10);
+const CONVERGENCE: Nanos = Nanos::from_secs(10);
 
 /// See the module.
 pub fn check(history: &History, verdict: &mut Verdict) {
@@ -90,7 +90,7 @@ fn came_to_one_state(comparison: &Comparison, history: &History, verdict: &mut V
     }
 }
 
-fn by_node(nodes: &[Standing]) -> Vec<String> {
+fn by_node(nodes: &[NodePosition]) -> Vec<String> {
     nodes.iter().map(|standing| format!("{standing:?}")).collect()
 }
 
@@ -100,7 +100,7 @@ fn converged(history: &History, verdict: &mut Verdict) {
     if ending.at < healed_at + CONVERGENCE {
         return;
     }
-    let state = |standing: &Standing| (standing.index, standing.digest);
+    let state = |standing: &NodePosition| (standing.index, standing.digest);
     verdict.saw("L5 nodes after healing", ending.nodes.len() as u64);
     if ending.nodes.windows(2).any(|pair| state(&pair[0]) != state(&pair[1])) {
         let what = format!("nodes differ at the end, more than {CONVERGENCE} after healing");
@@ -126,7 +126,7 @@ mod tests {
     fn run(digest: u64) -> Story {
         let mut story = Story::of(slots(2));
         let entry = Entry { digest, ..story.history.log().next().unwrap().clone() };
-        story.history.apply(Span(9), 2, entry);
+        story.history.apply(Nanos(9), 2, entry);
         story
     }
 
@@ -140,17 +140,17 @@ mod tests {
     fn a_snapshot_is_the_state_at_its_entry() {
         for (digest, is_good) in [(2, true), (3, false)] {
             let mut story = run(2);
-            story.history.restore(Standing { at: Span(9), node: 3, index: 2, digest });
+            story.history.restore(NodePosition { at: Nanos(9), node: 3, index: 2, digest });
             if is_good { story.passes(check) } else { story.violates("S8", check) }
         }
     }
 
     /// Compared at 10 s, when node 1 is at entry 9, with what had been applied at 6 s: entry 2.
     fn compared(mut story: Story, index: u64, digest: u64) -> Story {
-        let at = Span::from_secs(10);
-        let standing = |node, index, digest| Standing { at, node, index, digest };
+        let at = Nanos::from_secs(10);
+        let standing = |node, index, digest| NodePosition { at, node, index, digest };
         let nodes = vec![standing(1, 9, 90), standing(2, index, digest)];
-        story.history.comparison = Some(Comparison { noted_at: Span::from_secs(6), index: 2, at, nodes });
+        story.history.comparison = Some(Comparison { noted_at: Nanos::from_secs(6), index: 2, at, nodes });
         story
     }
 
@@ -192,7 +192,7 @@ mod tests {
         for (second, ended_ms, is_good) in [(70, 20_000, true), (71, 20_000, false), (71, 10_099, true)] {
             let mut story = run(2);
             story.ended(ended_ms, 100, &[]);
-            let standing = |node, digest| Standing { at: Span(9), node, index: 99, digest };
+            let standing = |node, digest| NodePosition { at: Nanos(9), node, index: 99, digest };
             let nodes = vec![standing(1, 70), standing(2, second)];
             story.history.ending.as_mut().unwrap().nodes = nodes;
             if is_good { story.passes(check) } else { story.violates("L5", check) }

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tollgate_limiter::{
-    Anchor, CallOutcome, ClusterTime, Command, FixedWindow, Label, LimitKind, LimitName, PermitId,
-    ResourceName, Rules,
+    Anchor, CallOutcome, ClusterTime, Command, FixedWindow, Label, LimitKind, LimitName, LogVersion,
+    PermitId, ResourceName,
 };
 
 use super::{
@@ -47,7 +47,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             };
             let weight = settlements.final_weight(grant.permit, limit, target.weight(limit));
             // Earlier versions took it for granted that calls arrive.
-            let is_assumed = step.rules < Rules::CALLS_MAY_NOT_ARRIVE;
+            let is_assumed = step.rules < LogVersion::CALLS_MAY_NOT_ARRIVE;
             let Some(weight) = weight.or(is_assumed.then_some(0)) else { continue };
             let was_served = is_assumed || served.contains(&grant.permit);
             let at = step.now.cluster;
@@ -99,9 +99,9 @@ mod tests {
 
     /// Two in a second; calls at these moments, of which the first was served, or nobody knows.
     fn story(is_first_served: bool, grants_ms: &[u64]) -> Story {
-        let period = Span::from_secs(1);
+        let period = Nanos::from_secs(1);
         let anchor = Anchor::FirstRequest;
-        let window = FixedWindow { amount: 2, period, anchor, max_clock_skew: Span::ZERO };
+        let window = FixedWindow { amount: 2, period, anchor, max_clock_skew: Nanos::ZERO };
         let mut story = Story::of(resource(LimitKind::FixedWindow(window)));
         for (permit, at_ms) in (1..).zip(grants_ms) {
             story.logged(*at_ms, acquire(&permit.to_string()), granted(permit));

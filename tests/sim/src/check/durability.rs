@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::{Command, CommandOutcome, PermitId, ResourceName, Span};
+use tollgate_limiter::{Command, CommandOutcome, Nanos, PermitId, ResourceName};
 
 use super::{
     Verdict,
@@ -146,7 +146,7 @@ fn is_released(operation: &Operation) -> bool {
 fn lives<'a>(
     history: &History,
     operations: &'a [Operation<'a>],
-) -> BTreeMap<PermitId, (Span, &'a Operation<'a>)> {
+) -> BTreeMap<PermitId, (Nanos, &'a Operation<'a>)> {
     let mut lives = BTreeMap::new();
     for operation in operations {
         let (permit, lease) = match (&operation.call.command, operation.answer()) {
@@ -157,7 +157,7 @@ fn lives<'a>(
             _ => continue,
         };
         let Some(lease) = lease else { continue };
-        let until = Span(operation.invoked_at.0 + lease.0 - millionths(lease.0, history.drift_ppm));
+        let until = Nanos(operation.invoked_at.0 + lease.0 - millionths(lease.0, history.drift_ppm));
         let (lives_until, _) = lives.entry(permit).or_insert((until, operation));
         *lives_until = until.max(*lives_until);
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Command, CommandOutcome, PermitId, RequestId, Span};
+use tollgate_limiter::{Command, CommandOutcome, Nanos, PermitId, RequestId};
 
 use super::{
     Verdict,
@@ -99,7 +99,7 @@ fn denied_retries_are_last(history: &History, operations: &[Operation], verdict:
 }
 
 /// The last try of a request and when it was denied, if that says something of all tries.
-fn denied_retry<'a>(tries: &[&'a Operation<'a>]) -> Option<(Span, &'a Operation<'a>)> {
+fn denied_retry<'a>(tries: &[&'a Operation<'a>]) -> Option<(Nanos, &'a Operation<'a>)> {
     let (last, earlier) = tries.split_last().filter(|(last, _)| last.call.attempt > 1)?;
     let (denied_at, _) =
         last.answer().filter(|(_, answer)| matches!(answer, Ok(CommandOutcome::Denied(_))))?;
@@ -141,7 +141,7 @@ fn has_effect(step: &Step) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::{CommandResult, KeyState, Rejection};
+    use tollgate_limiter::{CommandError, CommandResult, KeyState};
 
     use super::{super::story::*, *};
     use crate::history::Call;
@@ -159,10 +159,10 @@ mod tests {
     fn a_denied_retry_is_the_last_word() {
         for (proposed_ms, granted_ms, is_good) in [(2, 4, true), (2, 9, false), (5, 9, true)] {
             let mut story = Story::of(slots(2));
-            story.history.propose(Span::from_millis(proposed_ms), 3, 1);
+            story.history.propose(Nanos::from_millis(proposed_ms), 3, 1);
             for (at_ms, attempt) in [(1, 1), (3, 2)] {
                 let op = story.asked(at_ms, Call { attempt, ..Call::new(acquire("a")) });
-                story.history.arrive(Span::from_millis(at_ms + 1), op, 1);
+                story.history.arrive(Nanos::from_millis(at_ms + 1), op, 1);
                 if attempt == 2 {
                     story.answered(6, op, Reply::Command(denied()));
                 }
@@ -197,11 +197,11 @@ mod tests {
     #[test]
     fn a_failed_renewal_or_order_has_no_effect() {
         for (command, effect) in renewal_and_orders() {
-            let rejected = Reply::Command(Err(Rejection::PermitEnded));
+            let rejected = Reply::Command(Err(CommandError::PermitEnded));
             for failure in [Reply::NotDone, rejected.clone()] {
                 run(command.clone(), failure, effect.clone()).violates("S9", check);
             }
-            run(command.clone(), rejected, Err(Rejection::PermitEnded)).passes(check);
+            run(command.clone(), rejected, Err(CommandError::PermitEnded)).passes(check);
             assert!(run(command, Reply::Unknown, effect).put_to(check).is_good());
         }
     }
@@ -222,7 +222,7 @@ mod tests {
             // Not answered in time, tried again in vain, and again; the first one comes late.
             let mut story = run(command.clone(), Reply::NotDone, effect.clone());
             let given_up = story.asked(0, Call::new(command.clone()));
-            story.history.gone(Span::from_millis(1), given_up);
+            story.history.gone(Nanos::from_millis(1), given_up);
             story.done(20, 21, command.clone(), effect.clone());
             // Another client, which nobody has answered yet, wants the same.
             story.asked(22, Call { attempt: 2, ..Call::new(command.clone()) });
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn the_failure_of_one_order_says_nothing_of_others() {
-        let mut story = run(pause(5_000), Reply::NotDone, Err(Rejection::ResourceNotFound));
+        let mut story = run(pause(5_000), Reply::NotDone, Err(CommandError::ResourceNotFound));
         story.logged(30, pause(6_000), stored(1));
         story.logged(31, key(KeyState::Active), stored(1));
         story.logged(32, renew(1), renewed());

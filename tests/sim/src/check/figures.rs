@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{
-    ClusterTime, Command, CommandOutcome, Label, LimitKind, LimitName, PermitId, Release, Resource,
-    ResourceName, SlidingWindow, Span,
+    ClusterTime, Command, CommandOutcome, Label, LimitKind, LimitName, Nanos, PermitId, Release, Resource,
+    ResourceName, SlidingWindow,
 };
 
 use super::{
@@ -77,8 +77,8 @@ fn changes<'a>(step: &Step<'a>, definitions: &Definitions<'a>) -> Option<&'a Res
 }
 
 /// For how long a call counts at most: until it has certainly left the vendor's window, rounded to a part of it.
-fn counts_for(window: &SlidingWindow, tolerance: Span) -> Span {
-    window.period + tolerance + Span(window.period.0.div_ceil(u64::from(window.resolution)))
+fn counts_for(window: &SlidingWindow, tolerance: Nanos) -> Nanos {
+    window.period + tolerance + Nanos(window.period.0.div_ceil(u64::from(window.resolution)))
 }
 
 /// What was said with the call of a permit.
@@ -171,7 +171,7 @@ mod tests {
 
     /// Ten in eight seconds.
     fn story(account: Account) -> Story {
-        let sliding = SlidingWindow { amount: 10, period: Span::from_secs(8), resolution: 8 };
+        let sliding = SlidingWindow { amount: 10, period: Nanos::from_secs(8), resolution: 8 };
         let mut resource = resource(LimitKind::SlidingWindow(sliding));
         resource.limits[0].name = window();
         let mut story = Story::of(resource);

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    Command, CommandOutcome, Grant, LimitName, PermitId, Resource, ResourceName, Scope, Span,
+    Command, CommandOutcome, Grant, LimitName, Nanos, PermitId, Resource, ResourceName, Scope,
 };
 
 use super::{
@@ -21,7 +21,7 @@ use crate::history::{History, Operation};
 struct Belief<'a> {
     operation: &'a Operation<'a>,
     grant: &'a Grant,
-    spans: Vec<(Span, Span)>,
+    spans: Vec<(Nanos, Nanos)>,
 }
 
 /// See the module.
@@ -59,7 +59,7 @@ fn beliefs<'a>(
     verdict: &mut Verdict,
 ) -> BTreeMap<PermitId, Belief<'a>> {
     let until =
-        |asked_at: Span, lease: Span| Span(asked_at.0 + lease.0 - millionths(lease.0, history.drift_ppm));
+        |asked_at: Nanos, lease: Nanos| Nanos(asked_at.0 + lease.0 - millionths(lease.0, history.drift_ppm));
     let mut beliefs = BTreeMap::<PermitId, Belief>::new();
     for operation in operations {
         let Some((replied_at, Ok(CommandOutcome::Granted(grant)))) = operation.answer() else { continue };
@@ -88,7 +88,7 @@ fn beliefs<'a>(
         if let Command::Release(release) = &operation.call.command
             && let Some(belief) = beliefs.get_mut(&release.permit)
         {
-            let end = |(from, to): &(Span, Span)| (*from, (*to).min(operation.invoked_at));
+            let end = |(from, to): &(Nanos, Nanos)| (*from, (*to).min(operation.invoked_at));
             belief.spans = belief.spans.iter().map(end).collect();
         }
     }
@@ -97,10 +97,10 @@ fn beliefs<'a>(
 }
 
 /// Without overlaps and without those that are empty.
-fn merged(mut spans: Vec<(Span, Span)>) -> Vec<(Span, Span)> {
+fn merged(mut spans: Vec<(Nanos, Nanos)>) -> Vec<(Nanos, Nanos)> {
     spans.retain(|(from, to)| from < to);
     spans.sort_unstable();
-    let mut merged = Vec::<(Span, Span)>::new();
+    let mut merged = Vec::<(Nanos, Nanos)>::new();
     for (from, to) in spans {
         match merged.last_mut() {
             Some(last) if from <= last.1 => last.1 = last.1.max(to),

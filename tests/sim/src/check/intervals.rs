@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{
-    Acquire, Command, CommandOutcome, Denial, DenialReason, Label, Limit, LimitKind, LimitName, Resource,
-    ResourceName, Span,
+    Acquire, Command, CommandOutcome, Denial, DenialReason, Label, Limit, LimitKind, LimitName, Nanos,
+    Resource, ResourceName,
 };
 
 use super::{
@@ -21,16 +21,16 @@ use crate::history::{History, Operation, Reply};
 
 /// In any interval of `length`, or of any length where it is absent, `burst` and what flows in.
 struct Guarantee {
-    length: Option<Span>,
+    length: Option<Nanos>,
     burst: u64,
     per_period: u64,
-    period: Span,
+    period: Nanos,
 }
 
 struct Granted<'a> {
     weight: u64,
     operation: &'a Operation<'a>,
-    replied_at: Span,
+    replied_at: Nanos,
 }
 
 type Definitions<'a> = BTreeMap<&'a ResourceName, &'a Resource>;
@@ -163,7 +163,7 @@ fn guarantee(kind: &LimitKind, heaviest: u64, drift_ppm: u64) -> Option<Guarante
         LimitKind::SlidingWindow(window) => {
             let shortest = window.period.0 - millionths(window.period.0, drift_ppm);
             Some(Guarantee {
-                length: Some(Span(shortest)),
+                length: Some(Nanos(shortest)),
                 burst: window.amount,
                 per_period: 0,
                 period: window.period,
@@ -230,7 +230,7 @@ mod tests {
         LimitKind::TokenBucket(TokenBucket {
             capacity: 1,
             refill_amount: 1,
-            refill_period: Span::from_secs(1),
+            refill_period: Nanos::from_secs(1),
         })
     }
 
@@ -238,10 +238,10 @@ mod tests {
     fn only_grants_wholly_inside_an_interval_count() {
         run(bucket(), &[(5, 10), (20, 30)]).violates("S1", check);
         run(bucket(), &[(5, 10), (6, 1_020)]).passes(check);
-        let pace = LeakyBucket { amount: 1, period: Span::from_secs(1) };
+        let pace = LeakyBucket { amount: 1, period: Nanos::from_secs(1) };
         run(LimitKind::LeakyBucket(pace), &[(5, 10), (900, 910)]).violates("S1", check);
         run(LimitKind::LeakyBucket(pace), &[(5, 10), (900, 1_010)]).passes(check);
-        let window = SlidingWindow { amount: 1, period: Span::from_secs(1), resolution: 1 };
+        let window = SlidingWindow { amount: 1, period: Nanos::from_secs(1), resolution: 1 };
         run(LimitKind::SlidingWindow(window), &[(5, 10), (900, 910)]).violates("S1", check);
         run(LimitKind::SlidingWindow(window), &[(5, 10), (900, 1_006)]).passes(check);
     }
@@ -252,7 +252,7 @@ mod tests {
         let calm: Vec<_> = (0..2_000).map(|grant| (grant * 2_000 + 10, grant * 2_000 + 20)).collect();
         let mut grants = calm.clone();
         grants.insert(1_001, (2_000_100, 2_000_110));
-        let window = SlidingWindow { amount: 1, period: Span::from_millis(900), resolution: 1 };
+        let window = SlidingWindow { amount: 1, period: Nanos::from_millis(900), resolution: 1 };
         for kind in [bucket(), LimitKind::SlidingWindow(window)] {
             run(kind.clone(), &calm).passes(check);
             run(kind, &grants).violates("S1", check);
@@ -266,7 +266,7 @@ mod tests {
             story.seen(5, 10, acquire("a"), answer);
             story.put_to(check).seen.into_keys().collect::<Vec<_>>()
         };
-        let window = SlidingWindow { amount: 1, period: Span::from_secs(1), resolution: 1 };
+        let window = SlidingWindow { amount: 1, period: Nanos::from_secs(1), resolution: 1 };
         assert_eq!(seen(bucket(), denied()), ["S1 denials by judged buckets"]);
         assert_eq!(seen(LimitKind::SlidingWindow(window), denied()), ["S1 denials by judged windows"]);
         assert_eq!(seen(slots(1).limits.remove(0).kind, denied()), [""; 0]);

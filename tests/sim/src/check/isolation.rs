@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Acquire, Command, CommandOutcome, PermitId, Rejection, RequestId, ResourceName};
+use tollgate_limiter::{Acquire, Command, CommandError, CommandOutcome, PermitId, RequestId, ResourceName};
 
 use super::{Verdict, replay::steps, terms::Target};
 use crate::history::{Bearer, ClientId, History, Operation, Reply};
@@ -78,7 +78,7 @@ fn judge_request(
             verdict.saw("S11 requests for what is not covered", 1);
             None
         }
-        Some((_, Some(Reply::Command(Err(Rejection::RequestIdReused))))) if is_consistent => {
+        Some((_, Some(Reply::Command(Err(CommandError::RequestIdReused))))) if is_consistent => {
             Some("a request id counts as used, and only another has used it")
         }
         Some((_, Some(Reply::Command(_)))) => {
@@ -98,7 +98,8 @@ fn judge_touch(
 ) -> Option<&'static str> {
     let (_, answer) = operation.answer().filter(|_| resource.is_none_or(|of| !bearer.covers(of)))?;
     verdict.saw("S11 touches of foreign permits", 1);
-    (*answer != Err(Rejection::PermitEnded)).then_some("a permit that the token does not cover is answered")
+    (*answer != Err(CommandError::PermitEnded))
+        .then_some("a permit that the token does not cover is answered")
 }
 
 #[cfg(test)]
@@ -119,9 +120,9 @@ mod tests {
     fn what_is_covered_is_answered() {
         let mut story = story("crm/**");
         story.done(0, 1, acquire("a"), held(1, 0));
-        story.done(2, 3, acquire_cost("a", 2), Err(Rejection::RequestIdReused));
+        story.done(2, 3, acquire_cost("a", 2), Err(CommandError::RequestIdReused));
         story.done(4, 5, release(1), released());
-        story.done(6, 7, acquire("a"), Err(Rejection::RequestIdReused));
+        story.done(6, 7, acquire("a"), Err(CommandError::RequestIdReused));
         story.passes(check);
     }
 
@@ -132,9 +133,9 @@ mod tests {
             (acquire("b"), denied(), false),
             (release(1), released(), false),
             (renew(1), renewed(), false),
-            (renew(7), Err(Rejection::PermitNotFound), false),
-            (renew(1), Err(Rejection::PermitEnded), true),
-            (renew(7), Err(Rejection::PermitEnded), true),
+            (renew(7), Err(CommandError::PermitNotFound), false),
+            (renew(1), Err(CommandError::PermitEnded), true),
+            (renew(7), Err(CommandError::PermitEnded), true),
         ] {
             let mut story = story("zeta/**");
             story.logged(0, acquire("a"), held(1, 0));
@@ -146,7 +147,7 @@ mod tests {
     #[test]
     fn nobody_else_uses_an_id() {
         let mut story = story("crm/**");
-        story.done(0, 1, acquire("a"), Err(Rejection::RequestIdReused));
+        story.done(0, 1, acquire("a"), Err(CommandError::RequestIdReused));
         story.violates("S11", check);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{ClusterTime, PermitId, Rules, Span};
+use tollgate_limiter::{ClusterTime, LogVersion, Nanos, PermitId};
 
 use super::replay::{Definitions, steps};
 use crate::history::History;
@@ -21,14 +21,14 @@ impl LateCalls {
             if let Some((target, grant)) = step.fresh_grant() {
                 granted.insert(grant.permit, (target.resource, now));
             }
-            let Some(permit) = step.ended().filter(|_| step.rules >= Rules(3)) else { continue };
+            let Some(permit) = step.ended().filter(|_| step.rules >= LogVersion(3)) else { continue };
             let Some((name, granted_at)) = granted.remove(&permit) else { continue };
             let Some(tolerance) = definitions.get(name).map(|resource| resource.dispatch_tolerance) else {
                 continue;
             };
             if step.was_not_sent() {
                 if now.since(granted_at).0 > tolerance.0 / 2 {
-                    late_until.insert(name, now + Span::from_secs(60));
+                    late_until.insert(name, now + Nanos::from_secs(60));
                 }
             } else if late_until.get(name).is_some_and(|until| now <= *until) {
                 calls.insert(permit, granted_at.max(now - tolerance));
@@ -38,7 +38,7 @@ impl LateCalls {
     }
 
     /// From when the call of a permit counts at the latest, if it counts for so long.
-    pub fn counts_from(&self, permit: PermitId, granted_at: ClusterTime, counts_for: Span) -> ClusterTime {
+    pub fn counts_from(&self, permit: PermitId, granted_at: ClusterTime, counts_for: Nanos) -> ClusterTime {
         self.0.get(&permit).copied().filter(|from| *from < granted_at + counts_for).unwrap_or(granted_at)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    ClusterTime, Command, CommandOutcome, Concurrency, LimitName, PermitId, Resource, Scope, Span,
+    ClusterTime, Command, CommandOutcome, Concurrency, LimitName, Nanos, PermitId, Resource, Scope,
 };
 
 use super::{intervals::millionths, replay::steps};
@@ -12,12 +12,12 @@ use crate::history::History;
 
 /// Within which a slot can be had again once its grace is over, or once the first node has applied its release: the leader
 /// may be a little behind.
-const RECLAIM_SLACK: Span = Span::from_millis(250);
+const RECLAIM_SLACK: Nanos = Nanos::from_millis(250);
 
 /// From when to when each slot of a limit is taken, at most.
 pub(super) struct Occupancy {
     pub slots: u32,
-    pub taken: Vec<(Span, Span)>,
+    pub taken: Vec<(Nanos, Nanos)>,
 }
 
 /// The limit of a resource that has no other, if it is about slots for everybody that count at once.
@@ -29,9 +29,9 @@ pub(super) fn sole_slots(resource: &Resource) -> Option<(&LimitName, &Concurrenc
 }
 
 struct Hold {
-    from: Span,
+    from: Nanos,
     kept_until: ClusterTime,
-    ended_at: Option<Span>,
+    ended_at: Option<Nanos>,
 }
 
 impl Occupancy {
@@ -63,12 +63,12 @@ impl Occupancy {
     }
 
     /// Whether at some moment from `from` to `to` all slots may be taken.
-    pub fn may_be_full(&self, from: Span, to: Span) -> bool {
+    pub fn may_be_full(&self, from: Nanos, to: Nanos) -> bool {
         self.taken.iter().filter(|(begin, end)| *begin <= to && from <= *end).count() >= self.slots as usize
     }
 
     /// The first stretch from `from` to `to` that is longer than `length` and in which a slot is certainly free.
-    pub fn free_stretch(&self, from: Span, to: Span, length: Span) -> Option<(Span, Span)> {
+    pub fn free_stretch(&self, from: Nanos, to: Nanos, length: Nanos) -> Option<(Nanos, Nanos)> {
         let mut moments: Vec<_> = self.taken.iter().flat_map(|(begin, end)| [*begin, *end]).collect();
         moments.retain(|moment| from < *moment && *moment < to);
         moments.extend([from, to]);
@@ -91,9 +91,9 @@ impl Occupancy {
 
 /// When entries were first applied, and by when a moment of cluster time had come.
 struct RealTime {
-    applied: BTreeMap<u64, Span>,
+    applied: BTreeMap<u64, Nanos>,
     // By cluster time; each came at this moment or before.
-    came: BTreeMap<ClusterTime, Span>,
+    came: BTreeMap<ClusterTime, Nanos>,
     drift_ppm: u64,
 }
 
@@ -109,16 +109,16 @@ impl RealTime {
         RealTime { applied, came, drift_ppm: history.drift_ppm }
     }
 
-    fn applied(&self, index: u64) -> Option<Span> {
+    fn applied(&self, index: u64) -> Option<Nanos> {
         self.applied.get(&index).copied()
     }
 
     /// While a leader lives, cluster time goes on as its clock does.
-    fn by(&self, moment: ClusterTime) -> Span {
+    fn by(&self, moment: ClusterTime) -> Nanos {
         let after = self.came.range(moment..).next().map(|(_, at)| *at);
         let before = self.came.range(..=moment).next_back().map(|(stamp, at)| {
             let left = moment.since(*stamp);
-            *at + left + Span(millionths(left.0, 2 * self.drift_ppm))
+            *at + left + Nanos(millionths(left.0, 2 * self.drift_ppm))
         });
         before.into_iter().chain(after).min().unwrap_or_default()
     }

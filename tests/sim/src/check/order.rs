@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Command, CommandOutcome, PermitId, Span};
+use tollgate_limiter::{Command, CommandOutcome, Nanos, PermitId};
 
 use super::{Verdict, replay::steps};
 use crate::history::{History, Operation};
@@ -53,7 +53,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 fn placed<'a>(
     operation: &'a Operation<'a>,
     indexes: &BTreeMap<Deed, u64>,
-) -> Option<(&'a Operation<'a>, Span, u64)> {
+) -> Option<(&'a Operation<'a>, Nanos, u64)> {
     let (replied_at, answer) = operation.answer()?;
     if operation.repeats_a_release() {
         return None;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use tollgate_limiter::{
-    CallOutcome, ClusterTime, Command, CommandOutcome, DenialReason, Label, PermitId, ResourceName, Span,
+    CallOutcome, ClusterTime, Command, CommandOutcome, DenialReason, Label, Nanos, PermitId, ResourceName,
     VendorAnswer,
 };
 
@@ -15,10 +15,10 @@ use super::{
 use crate::history::History;
 
 /// A load that is younger than this has no average yet.
-const YOUNG: Span = Span::from_secs(9);
+const YOUNG: Nanos = Nanos::from_secs(9);
 
 /// A shorter load is taken for one that lasts a second.
-const SHORTEST: Span = Span::from_secs(1);
+const SHORTEST: Nanos = Nanos::from_secs(1);
 
 /// All calls with a key so far. Those that were never sent do not count.
 struct Load<'a> {
@@ -34,7 +34,7 @@ struct Refusal<'a> {
     newest: PermitId,
     step: Step<'a>,
     /// When the next one that counts was applied.
-    next_at: Option<Span>,
+    next_at: Option<Nanos>,
 }
 
 /// See the module.
@@ -139,7 +139,7 @@ mod tests {
         };
         let release = Release { answer: Some(Box::default()), ..release };
         story.logged(3_250, Command::Release(release), released());
-        let pace = PaceStatus { rate, full_rate: 9, full_in: Span(1), next_in: Span(1), cause: None };
+        let pace = PaceStatus { rate, full_rate: 9, full_in: Nanos(1), next_in: Nanos(1), cause: None };
         let Ok(CommandOutcome::Denied(denial)) = denied() else { unreachable!("it is one") };
         let reason = DenialReason::Paced { key: Label::default(), pace: Box::new(pace), calls: None };
         story.seen(3_300, 3_310, acquire("later"), Ok(CommandOutcome::Denied(Denial { reason, ..denial })));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Command, CommandOutcome, Label, PermitId, Rejection, ResourceName, Span};
+use tollgate_limiter::{Command, CommandError, CommandOutcome, Label, Nanos, PermitId, ResourceName};
 
 use super::Verdict;
 use crate::history::{History, Operation};
@@ -38,7 +38,7 @@ fn answers_are_read_by_the_rules(history: &History, operations: &[Operation], ve
 }
 
 fn reports_name_the_permit_alone(operations: &[Operation], verdict: &mut Verdict) {
-    let mut released = BTreeMap::<PermitId, Span>::new();
+    let mut released = BTreeMap::<PermitId, Nanos>::new();
     for operation in operations {
         if let (Command::Release(release), Some((at, Ok(CommandOutcome::Released(_))))) =
             (&operation.call.command, operation.answer())
@@ -57,7 +57,7 @@ fn reports_name_the_permit_alone(operations: &[Operation], verdict: &mut Verdict
             continue;
         }
         verdict.saw("S13 reports after the release", 1);
-        if matches!(answer, Err(Rejection::Invalid(_))) {
+        if matches!(answer, Err(CommandError::Invalid(_))) {
             let what = "a report is refused, though it names a permit that was released just now".to_owned();
             verdict.accuse("S13", what, vec![format!("{operation:?}")]);
         }
@@ -79,7 +79,7 @@ mod tests {
             let mut story = Story::of(resource);
             story.history.account = Some((slots(1).name, Account::Private));
             let (permit, vendor) = (PermitId(1), Label::new(vendor).unwrap());
-            story.history.readings.push(Reading { permit, node: 2, at: Span::ZERO, vendor });
+            story.history.readings.push(Reading { permit, node: 2, at: Nanos::ZERO, vendor });
             if is_good { story.passes(check) } else { story.violates("S13", check) }
         }
     }
@@ -96,8 +96,8 @@ mod tests {
             consumer: Label::default(),
             subject: Label::default(),
         });
-        let refused = Err(Rejection::Invalid(Violation::new("key", "is required")));
-        for (answer, is_good) in [(Ok(CommandOutcome::Reported(Span::ZERO)), true), (refused, false)] {
+        let refused = Err(CommandError::Invalid(Violation::new("key", "is required")));
+        for (answer, is_good) in [(Ok(CommandOutcome::Reported(Nanos::ZERO)), true), (refused, false)] {
             let mut story = Story::of(slots(1));
             story.done(0, 1, acquire("a"), held(1, 0));
             story.done(2, 3, release(1), released());

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use tollgate_limiter::{
-    Acquire, CallOutcome, Command, CommandOutcome, CommandResult, Grant, PermitId, Resource, ResourceName,
-    Rules, Stamp,
+    Acquire, CallOutcome, Command, CommandOutcome, CommandResult, Grant, LogVersion, PermitId, Resource,
+    ResourceName, Stamp,
 };
 
 use super::terms::Target;
@@ -18,7 +18,7 @@ pub struct Step<'a> {
     /// The latest stamp so far.
     pub now: Stamp,
     /// By which the entry was applied.
-    pub rules: Rules,
+    pub rules: LogVersion,
     /// What was asked.
     pub command: &'a Command,
     /// What was answered.

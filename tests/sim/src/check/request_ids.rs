@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    Acquire, ClusterTime, Command, CommandOutcome, Grant, PermitId, Rejection, RequestId, Span,
+    Acquire, ClusterTime, Command, CommandError, CommandOutcome, Grant, Nanos, PermitId, RequestId,
 };
 
 use super::{
@@ -16,7 +16,7 @@ use crate::history::{History, Operation};
 
 /// How long the public API says that granted request ids are remembered. (The number that it also states, a million, is
 /// beyond every run.)
-const RETENTION: Span = Span::from_secs(600);
+const RETENTION: Nanos = Nanos::from_secs(600);
 
 /// See the module.
 pub fn check(history: &History, verdict: &mut Verdict) {
@@ -54,10 +54,10 @@ fn in_the_log(history: &History, verdict: &mut Verdict) {
             }
             (Some(_), answer) => {
                 verdict.saw("S5 ids with another body in the log", 1);
-                *answer == Err(Rejection::RequestIdReused)
+                *answer == Err(CommandError::RequestIdReused)
             }
             (None, Ok(CommandOutcome::Granted(grant))) => !grant.replayed,
-            (None, answer) => *answer != Err(Rejection::RequestIdReused),
+            (None, answer) => *answer != Err(CommandError::RequestIdReused),
         };
         if !is_right {
             let before = known.map(|known| known.step.to_string());
@@ -84,7 +84,7 @@ fn between_clients(history: &History, verdict: &mut Verdict) {
         }
     }
     let not_sent: Vec<_> = operations.iter().filter_map(|operation| not_sent(operation)).collect();
-    let retention = Span(RETENTION.0 - millionths(RETENTION.0, history.drift_ppm));
+    let retention = Nanos(RETENTION.0 - millionths(RETENTION.0, history.drift_ppm));
     for (id, tries) in tries {
         // Whoever does not receive a grant gives it back.
         if tries.iter().any(|(_, operation)| operation.answer().is_none()) {
@@ -106,7 +106,7 @@ fn between_clients(history: &History, verdict: &mut Verdict) {
     }
 }
 
-fn grant_of(operation: &Operation) -> Option<(Span, PermitId)> {
+fn grant_of(operation: &Operation) -> Option<(Nanos, PermitId)> {
     match operation.answer() {
         Some((at, Ok(CommandOutcome::Granted(grant)))) => Some((at, grant.permit)),
         _ => None,
@@ -133,7 +133,7 @@ mod tests {
         let mut story = Story::of(slots(9));
         story.done(0, 1, acquire("a"), held(1, 0));
         story.done(2, 3, acquire("a"), replayed(held(1, 0)));
-        story.done(4, 5, acquire_cost("a", 2), Err(Rejection::RequestIdReused));
+        story.done(4, 5, acquire_cost("a", 2), Err(CommandError::RequestIdReused));
         story.logged(6, release_as(1, CallOutcome::NotSent, None), released());
         story.logged(7, acquire("a"), held(2, 0));
         story.logged(700_000, acquire("a"), held(3, 0));
@@ -147,7 +147,7 @@ mod tests {
             (acquire("a"), replayed(held(2, 1))),
             (acquire_cost("a", 2), held(2, 1)),
             (acquire("b"), replayed(held(1, 0))),
-            (acquire("b"), Err(Rejection::RequestIdReused)),
+            (acquire("b"), Err(CommandError::RequestIdReused)),
         ] {
             let mut story = Story::of(slots(9));
             story.logged(0, acquire("a"), held(1, 0));

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Command, CommandOutcome, DenialReason, Resource, ResourceName, Span};
+use tollgate_limiter::{Command, CommandOutcome, DenialReason, Nanos, Resource, ResourceName};
 
 use super::{
     Verdict,
@@ -16,11 +16,11 @@ use super::{
 use crate::history::{History, Interregnum, Operation};
 
 /// How long after healing a leader is there again and clients have found it.
-const RECOVERY: Span = Span::from_secs(5);
+const RECOVERY: Nanos = Nanos::from_secs(5);
 
 /// For how long a slot may lie free beside a waiter: 100 ms, and what messages, disks and the record take. Where nothing is lost,
 /// that is far less; but what is lost is sent again a heartbeat or two later, and may be lost again.
-const WAKE_UP: Span = Span::from_millis(1_000);
+const WAKE_UP: Nanos = Nanos::from_millis(1_000);
 
 /// See the module.
 pub fn check(history: &History, verdict: &mut Verdict) {
@@ -60,7 +60,7 @@ fn judged<'a>(operations: &'a [Operation<'a>]) -> Vec<(&'a Resource, Vec<&'a Ope
 
 fn nobody_is_denied_what_is_free(
     operation: &Operation,
-    calm: Span,
+    calm: Nanos,
     occupancy: &Occupancy,
     verdict: &mut Verdict,
 ) {
@@ -78,7 +78,7 @@ fn nobody_is_denied_what_is_free(
 
 fn nobody_waits_beside_a_free_slot(
     operation: &Operation,
-    calm: Span,
+    calm: Nanos,
     occupancy: &Occupancy,
     interregna: &[Interregnum],
     verdict: &mut Verdict,
@@ -105,7 +105,7 @@ fn nobody_waits_beside_a_free_slot(
 }
 
 /// The parts of a stretch in which somebody serves, as far as leaders were asked to go.
-fn served(from: Span, until: Span, interregna: &[Interregnum]) -> Vec<(Span, Span)> {
+fn served(from: Nanos, until: Nanos, interregna: &[Interregnum]) -> Vec<(Nanos, Nanos)> {
     let mut begin = from;
     let mut parts = Vec::new();
     for gap in interregna.iter().filter(|gap| gap.began_at < until && from < gap.ended_at) {
@@ -142,9 +142,9 @@ mod tests {
     fn nobody_waits_beside_a_free_slot() {
         for (granted_ms, is_good) in [(11_500, true), (15_000, false)] {
             let mut story = crashed_holder();
-            let call = Call { max_wait: Span::from_secs(30), ..Call::new(acquire("b")) };
+            let call = Call { max_wait: Nanos::from_secs(30), ..Call::new(acquire("b")) };
             let op = story.asked(7_000, call);
-            story.history.arrive(Span::from_millis(7_001), op, 1);
+            story.history.arrive(Nanos::from_millis(7_001), op, 1);
             story.logged(granted_ms, acquire("b"), held(2, 0));
             story.answered(granted_ms, op, Reply::Command(held(2, 0)));
             if is_good { story.passes(check) } else { story.violates("L3", check) }
@@ -154,15 +154,15 @@ mod tests {
     /// One waits for the slot of a crashed holder, which is free at 11.25 s, and has it at 15 s.
     fn served_late(interregna: &[(u64, u64)]) -> Story {
         let mut story = crashed_holder();
-        let op = story.asked(7_000, Call { max_wait: Span::from_secs(30), ..Call::new(acquire("b")) });
-        story.history.arrive(Span::from_millis(7_001), op, 1);
+        let op = story.asked(7_000, Call { max_wait: Nanos::from_secs(30), ..Call::new(acquire("b")) });
+        story.history.arrive(Nanos::from_millis(7_001), op, 1);
         story.logged(15_000, acquire("b"), held(2, 0));
         story.answered(15_000, op, Reply::Command(held(2, 0)));
         story.history.interregna = interregna
             .iter()
             .map(|(began, ended)| Interregnum {
-                began_at: Span::from_millis(*began),
-                ended_at: Span::from_millis(*ended),
+                began_at: Nanos::from_millis(*began),
+                ended_at: Nanos::from_millis(*ended),
             })
             .collect();
         story
@@ -186,11 +186,11 @@ mod tests {
     fn who_comes_again_at_the_successor_is_counted() {
         for (waited_ms, count) in [(1_000, 1), (0, 0)] {
             let mut story = crashed_holder();
-            let (max_wait, waited_for) = (Span::from_secs(30), Span::from_millis(waited_ms));
+            let (max_wait, waited_for) = (Nanos::from_secs(30), Nanos::from_millis(waited_ms));
             let op = story.asked(7_500, Call { max_wait, waited_for, ..Call::new(acquire("b")) });
-            story.history.arrive(Span::from_millis(7_501), op, 1);
+            story.history.arrive(Nanos::from_millis(7_501), op, 1);
             story.answered(8_000, op, Reply::NotDone);
-            let [began_at, ended_at] = [7_000, 7_400].map(Span::from_millis);
+            let [began_at, ended_at] = [7_000, 7_400].map(Nanos::from_millis);
             story.history.interregna.push(Interregnum { began_at, ended_at });
             assert_eq!(story.put_to(check).seen["L3 waits across a handover"], count);
         }
@@ -200,11 +200,11 @@ mod tests {
     fn whose_answer_was_lost_does_not_wait() {
         for (leaves, is_good) in [(false, true), (true, false)] {
             let mut story = crashed_holder();
-            let op = story.asked(7_000, Call { max_wait: Span::from_secs(30), ..Call::new(acquire("b")) });
-            story.history.arrive(Span::from_millis(7_001), op, 1);
-            story.history.gone(Span::from_millis(20_000), op);
+            let op = story.asked(7_000, Call { max_wait: Nanos::from_secs(30), ..Call::new(acquire("b")) });
+            story.history.arrive(Nanos::from_millis(7_001), op, 1);
+            story.history.gone(Nanos::from_millis(20_000), op);
             if leaves {
-                story.history.leave(Span::from_millis(20_001), op, 1);
+                story.history.leave(Nanos::from_millis(20_001), op, 1);
             }
             assert_eq!(story.put_to(check).is_good(), is_good);
         }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    ClusterTime, Command, CommandOutcome, Grant, Label, LimitName, PermitId, Rejection, Resource,
-    ResourceName, Span,
+    ClusterTime, Command, CommandError, CommandOutcome, Grant, Label, LimitName, Nanos, PermitId, Resource,
+    ResourceName,
 };
 
 use super::{
@@ -38,10 +38,10 @@ impl Life<'_> {
         self.ended.is_some() || self.lease_ends.is_some_and(|end| end <= now)
     }
 
-    fn lease_left(&self, now: ClusterTime) -> Span {
+    fn lease_left(&self, now: ClusterTime) -> Nanos {
         match self.has_ended(now) {
-            true => Span::ZERO,
-            false => self.lease_ends.map_or(Span::ZERO, |end| end.since(now)),
+            true => Nanos::ZERO,
+            false => self.lease_ends.map_or(Nanos::ZERO, |end| end.since(now)),
         }
     }
 }
@@ -72,7 +72,7 @@ fn in_the_log(history: &History, verdict: &mut Verdict) {
                 }
             }
             Some(life) => {
-                if *step.answer == Err(Rejection::PermitEnded) && life.lease_ends.is_some() {
+                if *step.answer == Err(CommandError::PermitEnded) && life.lease_ends.is_some() {
                     accuse(verdict, format!("{permit:?} has not ended, and is refused"), None, step);
                 }
                 follow(life, step, verdict);
@@ -122,7 +122,7 @@ fn accuse(verdict: &mut Verdict, what: String, before: Option<Step>, step: Step)
 
 /// After the answer to a release nothing that is asked of the permit succeeds.
 fn after_releases(operations: &[Operation], verdict: &mut Verdict) {
-    let mut released = BTreeMap::<PermitId, (Span, &Operation)>::new();
+    let mut released = BTreeMap::<PermitId, (Nanos, &Operation)>::new();
     let mut first_tries = BTreeMap::<PermitId, &Operation>::new();
     for operation in operations {
         if let (Command::Release(release), Some((at, Ok(CommandOutcome::Released(_))))) =
@@ -163,7 +163,7 @@ type Place<'a> = (&'a ResourceName, &'a LimitName, Label, u32);
 fn after_successors(operations: &[Operation], verdict: &mut Verdict) {
     let definitions = sole_definitions(operations);
     // Who had a place, by generation, and since when that is known.
-    let mut holders = BTreeMap::<Place, BTreeMap<u64, (Span, &Operation)>>::new();
+    let mut holders = BTreeMap::<Place, BTreeMap<u64, (Nanos, &Operation)>>::new();
     let mut places = BTreeMap::<PermitId, Vec<(Place, u64)>>::new();
     for operation in operations {
         let (Command::Acquire(acquire), Some((known_at, Ok(CommandOutcome::Granted(grant))))) =
@@ -224,8 +224,8 @@ mod tests {
     fn what_has_ended_is_refused() {
         let mut story = Story::of(slots(2));
         story.logged(0, acquire("a"), held(1, 0));
-        story.logged(10_000, renew(1), Err(Rejection::PermitEnded));
-        story.logged(10_001, release(1), Err(Rejection::PermitEnded));
+        story.logged(10_000, renew(1), Err(CommandError::PermitEnded));
+        story.logged(10_001, release(1), Err(CommandError::PermitEnded));
         story.passes(check);
     }
 
@@ -252,7 +252,7 @@ mod tests {
     fn the_living_are_not_refused_and_strangers_are() {
         let mut story = Story::of(slots(2));
         story.logged(0, acquire("a"), held(1, 0));
-        story.logged(9_999, renew(1), Err(Rejection::PermitEnded));
+        story.logged(9_999, renew(1), Err(CommandError::PermitEnded));
         story.violates("S6", check);
         let mut story = Story::of(slots(2));
         story.logged(9, renew(5), renewed());
@@ -298,7 +298,7 @@ mod tests {
         };
         run(0, 6, renew(1), renewed()).violates("S6", check);
         run(0, 6, release(1), released()).violates("S6", check);
-        run(0, 6, renew(1), Err(Rejection::PermitEnded)).passes(check);
+        run(0, 6, renew(1), Err(CommandError::PermitEnded)).passes(check);
         // It may have been renewed before the other was granted the slot, and the slot may be another one.
         assert!(run(0, 4, renew(1), renewed()).put_to(check).is_good());
         assert!(run(1, 6, renew(1), renewed()).put_to(check).is_good());

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    ClusterTime, Command, CommandOutcome, Concurrency, Grant, Label, LimitName, PermitId, ResourceName, Slot,
-    Span,
+    ClusterTime, Command, CommandOutcome, Concurrency, Grant, Label, LimitName, Nanos, PermitId,
+    ResourceName, Slot,
 };
 
 use super::{
@@ -20,7 +20,7 @@ struct Holder<'a> {
     granted_at: ClusterTime,
     kept_until: ClusterTime,
     /// After the end of the lease.
-    kept_for: Span,
+    kept_for: Nanos,
     granted: Step<'a>,
 }
 

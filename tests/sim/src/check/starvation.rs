@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Acquire, Command, Resource, Span};
+use tollgate_limiter::{Acquire, Command, Nanos, Resource};
 use tollgate_replica::members::NodeId;
 
 use super::{Verdict, replay::steps};
@@ -19,7 +19,7 @@ const PASSED_MAX: usize = 40;
 /// A permit at these limits.
 struct Grant {
     leader: Option<NodeId>,
-    proposed_at: Span,
+    proposed_at: Nanos,
 }
 
 /// See the module.
@@ -57,7 +57,7 @@ fn grants(history: &History, definition: &Resource) -> Vec<Grant> {
     grants.collect()
 }
 
-fn judge(operation: &Operation, ageing: Span, grants: &[Grant], verdict: &mut Verdict) {
+fn judge(operation: &Operation, ageing: Nanos, grants: &[Grant], verdict: &mut Verdict) {
     let Some((arrived_at, node)) = operation.arrivals.last().copied() else { return };
     let ended_at = operation.left.map(|(at, _)| at).or(operation.end.map(|(at, _)| at));
     let Some(until) = ended_at else { return };
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn who_has_aged_is_not_passed_for_long() {
         for (others, is_good) in [(40, true), (41, false)] {
-            let bucket = TokenBucket { capacity: 5, refill_amount: 5, refill_period: Span::from_secs(1) };
+            let bucket = TokenBucket { capacity: 5, refill_amount: 5, refill_period: Nanos::from_secs(1) };
             let mut resource = resource(LimitKind::TokenBucket(bucket));
             resource.limits[0].operations = vec![Label::default()];
             resource.limits.push(resource.limits[0].clone());
@@ -92,11 +92,11 @@ mod tests {
             let mut story = Story::of(resource);
             story.history.account = Some((slots(1).name, Account::TwoLimits));
             story.history.led.insert((1, 1));
-            let op = story.asked(0, Call { max_wait: Span::from_secs(3_600), ..Call::new(acquire("both")) });
-            story.history.arrive(Span::ZERO, op, 1);
+            let op = story.asked(0, Call { max_wait: Nanos::from_secs(3_600), ..Call::new(acquire("both")) });
+            story.history.arrive(Nanos::ZERO, op, 1);
             for other in 1..=others {
                 let at_ms = aged_ms + other;
-                story.history.propose(Span::from_millis(at_ms), other + 2, 1);
+                story.history.propose(Nanos::from_millis(at_ms), other + 2, 1);
                 story.logged(at_ms, acquire(&other.to_string()), granted(other));
             }
             story.answered(aged_ms + 100, op, Reply::Command(denied()));

@@ -52,7 +52,7 @@ impl Story {
             index: self.index,
             term: 1,
             stamp: Some(stamp),
-            rules: Rules::LATEST,
+            rules: LogVersion::LATEST,
             commands: vec![command],
             answers: vec![answer],
             digest: self.index,
@@ -104,47 +104,25 @@ impl Story {
     }
 }
 
-fn ms(ms: u64) -> Span {
-    Span::from_millis(ms)
+fn ms(ms: u64) -> Nanos {
+    Nanos::from_millis(ms)
 }
 
 /// A resource with one limit for everybody.
 pub fn resource(kind: LimitKind) -> Resource {
-    let limit = Limit {
-        name: LimitName::new("slots").unwrap(),
-        operations: vec![],
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 1,
-        shadow: false,
-        renamed_from: None,
-        kind,
-    };
-    Resource {
-        name: ResourceName::new(NAME).unwrap(),
-        limits: vec![limit],
-        keys: vec![],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::from_secs(60),
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
-    }
+    let limit = Limit::new(LimitName::new("slots").unwrap(), kind);
+    Resource::new(ResourceName::new(NAME).unwrap(), vec![limit])
 }
 
 /// Slots with a lease of 10 s and a grace of 1 s.
 pub fn slots(slots: u32) -> Resource {
     resource(LimitKind::Concurrency(Concurrency {
         slots,
-        lease_default: Span::from_secs(10),
-        lease_max: Span::from_secs(3600),
-        grace: Span::from_secs(1),
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        lease_default: Nanos::from_secs(10),
+        lease_max: Nanos::from_secs(3600),
+        grace: Nanos::from_secs(1),
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     }))
 }
 
@@ -171,7 +149,7 @@ pub fn granted(permit: u64) -> CommandResult {
 pub fn held(permit: u64, index: u32) -> CommandResult {
     let slot = Slot { limit: LimitName::new("slots").unwrap(), index, generation: permit };
     Ok(CommandOutcome::Granted(Grant {
-        lease: Some(Span::from_secs(10)),
+        lease: Some(Nanos::from_secs(10)),
         slots: [slot].into(),
         ..grant(permit)
     }))
@@ -203,7 +181,7 @@ pub fn denied() -> CommandResult {
     Ok(CommandOutcome::Denied(Denial {
         limit: Some(LimitName::new("slots").unwrap()),
         exhausted: vec![],
-        retry_after: Some(Span::from_secs(1)),
+        retry_after: Some(Nanos::from_secs(1)),
         reason: DenialReason::LimitExhausted,
         alternative: 0,
     }))
@@ -222,7 +200,7 @@ pub fn release_as(permit: u64, outcome: CallOutcome, cost: Option<u64>) -> Comma
 
 /// The answer to a release.
 pub fn released() -> CommandResult {
-    Ok(CommandOutcome::Released(Span::from_secs(1)))
+    Ok(CommandOutcome::Released(Nanos::from_secs(1)))
 }
 
 /// The permit is renewed.
@@ -232,7 +210,7 @@ pub fn renew(permit: u64) -> Command {
 
 /// The answer to a renewal.
 pub fn renewed() -> CommandResult {
-    Ok(CommandOutcome::Renewed(Span::from_secs(10)))
+    Ok(CommandOutcome::Renewed(Nanos::from_secs(10)))
 }
 
 /// The resource is removed.
@@ -247,7 +225,7 @@ pub fn update(resource: Resource, generation: u64) -> Command {
 
 /// Grant nothing for so long.
 pub fn pause(ms: u64) -> Command {
-    let pause = Pause { left: Some(Span::from_millis(ms)), reason: Label::default() };
+    let pause = Pause { left: Some(Nanos::from_millis(ms)), reason: Label::default() };
     let (resource, key) = (ResourceName::new(NAME).unwrap(), Label::default());
     Command::PauseResource(PauseResource { resource, key, pause })
 }

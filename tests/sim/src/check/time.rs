@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use tollgate_limiter::{Command, LimitKind, Resource, ResourceName, Span, Stamp};
+use tollgate_limiter::{Command, LimitKind, Nanos, Resource, ResourceName, Stamp};
 
 use super::{Verdict, intervals::millionths, replay::steps};
 use crate::history::{Entry, History};
 
 /// By how much cluster time may be ahead over a whole run, beside the drift: after a restart of a majority the outage is
 /// read off wall clocks, which differ a little even while they are right.
-const WALLS_DIFFER: Span = Span::from_secs(1);
+const WALLS_DIFFER: Nanos = Nanos::from_secs(1);
 
 /// By how much it may gain: what was heard of a wall clock a while ago has aged by a clock that drifts.
-const READINGS_AGE: Span = Span::from_millis(5);
+const READINGS_AGE: Nanos = Nanos::from_millis(5);
 
 /// See the module.
 pub fn check(history: &History, verdict: &mut Verdict) {
@@ -98,7 +98,7 @@ fn is_spaced(resource: &Resource) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::Span;
+    use tollgate_limiter::Nanos;
 
     use super::{super::story::*, check};
 
@@ -121,7 +121,7 @@ mod tests {
             // Stamped 40 ms late both times, or the first time only.
             let places: Vec<_> = story.history.log().map(|entry| (entry.index, entry.term)).collect();
             for ((index, term), at_ms) in places.into_iter().rev().zip([1_540, 45]) {
-                story.history.propose(Span::from_millis(at_ms), index, term);
+                story.history.propose(Nanos::from_millis(at_ms), index, term);
             }
             if is_good { story.passes(check) } else { story.violates("S12", check) }
         }
@@ -131,7 +131,7 @@ mod tests {
     fn cluster_time_is_not_ahead_of_real_time() {
         let mut story = Story::of(slots(2));
         story.logged(5_000, acquire("a"), held(1, 0));
-        story.history.applied.last_mut().unwrap().at = Span::from_millis(3_900);
+        story.history.applied.last_mut().unwrap().at = Nanos::from_millis(3_900);
         story.violates("S12", check);
     }
 }

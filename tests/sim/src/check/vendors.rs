@@ -17,7 +17,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::{PermitId, Span};
+    use tollgate_limiter::{Nanos, PermitId};
 
     use super::{super::story::*, *};
     use crate::{history::VendorCall, vendor::Said};
@@ -29,7 +29,7 @@ mod tests {
             story.history.account = Some((slots(1).name, account));
             for is_served in [true, false] {
                 let said = Said { is_served, left: None, wait: None, of_operation: false };
-                story.history.vendor_calls.push(VendorCall { at: Span(1), permit: PermitId(1), said });
+                story.history.vendor_calls.push(VendorCall { at: Nanos(1), permit: PermitId(1), said });
             }
             assert_eq!(story.put_to(check).is_good(), is_good);
         }

@@ -1,7 +1,7 @@
 //! What a client makes of an answer, and of none.
 
 use tollgate_limiter::*;
-use tollgate_replica::call::{Refusal, Reply};
+use tollgate_replica::call::{ReplicaError, Reply};
 
 use super::{super::coverage::Coverage, Client, Ground, Intent, Purpose, TRIES_MAX, Task, Token, release};
 
@@ -11,7 +11,7 @@ impl Client {
         &mut self,
         ground: Ground,
         token: Token,
-        result: &Result<Reply, Refusal>,
+        result: &Result<Reply, ReplicaError>,
         seen: &mut Coverage,
     ) {
         if let Some(permit) = self.vendor_calls.take_reading(token) {
@@ -31,7 +31,7 @@ impl Client {
                 self.learn(ground.now, intent, (answer, *waited), seen);
             }
             Ok(_) => {}
-            Err(Refusal::OutcomeUnknown | Refusal::DeadlineExceeded) => {
+            Err(ReplicaError::OutcomeUnknown | ReplicaError::DeadlineExceeded) => {
                 seen.hit("unknown outcome");
                 self.doubt(ground, intent, seen);
             }
@@ -53,9 +53,9 @@ impl Client {
 
     fn learn(
         &mut self,
-        now: Span,
+        now: Nanos,
         intent: Intent,
-        (answer, waited): (&CommandResult, Span),
+        (answer, waited): (&CommandResult, Nanos),
         seen: &mut Coverage,
     ) {
         match (&intent.command, answer) {
@@ -67,14 +67,16 @@ impl Client {
                 self.hold(now, &intent, acquire, (grant, waited), seen);
             }
             (Command::Acquire(_), Ok(CommandOutcome::Denied(_))) => seen.hit("denied"),
-            (Command::Acquire(_), Err(Rejection::RequestIdReused)) => seen.hit("reused request id refused"),
+            (Command::Acquire(_), Err(CommandError::RequestIdReused)) => {
+                seen.hit("reused request id refused")
+            }
             (Command::Renew(renew), Ok(CommandOutcome::Renewed(lease)))
                 if intent.purpose == Purpose::Renew =>
             {
                 seen.hit("renewed");
                 self.extend(now, &intent, renew.permit, *lease);
             }
-            (_, Err(Rejection::PermitEnded)) if intent.purpose == Purpose::Haunt => {
+            (_, Err(CommandError::PermitEnded)) if intent.purpose == Purpose::Haunt => {
                 seen.hit("zombie refused")
             }
             (Command::Release(end), Ok(CommandOutcome::Released(_))) => {
@@ -82,7 +84,7 @@ impl Client {
                 if intent.purpose == Purpose::Release && self.chance(self.temper.doubles) {
                     seen.hit("released twice");
                     let again = Intent::new(release(end.permit), Purpose::ReleaseAgain);
-                    let pause = Span::from_millis(self.random.below(500));
+                    let pause = Nanos::from_millis(self.random.below(500));
                     self.plan(now + pause, Task::Send(Box::new(again)));
                 }
             }
@@ -92,10 +94,10 @@ impl Client {
 
     fn hold(
         &mut self,
-        now: Span,
+        now: Nanos,
         intent: &Intent,
         acquire: &Acquire,
-        (grant, waited): (&Grant, Span),
+        (grant, waited): (&Grant, Nanos),
         seen: &mut Coverage,
     ) {
         self.granted.insert(grant.permit);
@@ -110,7 +112,7 @@ impl Client {
             let since = intent.first_asked_at.unwrap_or(now) + waited;
             return self.plan_vendor_call(now, grant.permit, since + grant.use_within.unwrap_or_default());
         }
-        let hold = Span::from_millis(self.random.between(1, self.temper.hold_ms));
+        let hold = Nanos::from_millis(self.random.between(1, self.temper.hold_ms));
         self.plan(now + hold, Task::Release(grant.permit));
         if acquire.request_id.is_some() && self.chance(self.temper.replays) {
             let replay = Intent::new(intent.command.clone(), Purpose::Replay);
@@ -126,12 +128,12 @@ impl Client {
     }
 
     /// A lease ends, for its holder, so long after it was asked for.
-    fn extend(&mut self, now: Span, intent: &Intent, permit: PermitId, lease: Span) {
+    fn extend(&mut self, now: Nanos, intent: &Intent, permit: PermitId, lease: Nanos) {
         let ends_at = intent.asked_at + lease;
         self.tasks.retain(|_, task| !matches!(task, Task::LetGo(other) if *other == permit));
         self.plan(ends_at.max(now), Task::LetGo(permit));
         if self.chance(self.temper.renews) && ends_at > now {
-            self.plan(now + Span((ends_at.0 - now.0) / 2), Task::Renew(permit));
+            self.plan(now + Nanos((ends_at.0 - now.0) / 2), Task::Renew(permit));
         }
     }
 
@@ -150,15 +152,15 @@ impl Client {
     }
 
     /// It was not done.
-    fn try_elsewhere(&mut self, ground: Ground, intent: Intent, refusal: &Refusal) {
+    fn try_elsewhere(&mut self, ground: Ground, intent: Intent, refusal: &ReplicaError) {
         let pause = match refusal {
-            Refusal::NotLeader { leader: Some(leader) } => {
+            ReplicaError::NotLeader { leader: Some(leader) } => {
                 self.leader = *leader;
-                Span::ZERO
+                Nanos::ZERO
             }
             _ => {
                 self.leader = *self.random.pick(ground.nodes);
-                Span::from_millis(self.random.between(50, 400))
+                Nanos::from_millis(self.random.between(50, 400))
             }
         };
         // Some give up, so that there are requests of which nothing may ever be found.

@@ -20,7 +20,7 @@ use self::vendor_calls::VendorCalls;
 pub type Token = u64;
 
 /// How long a client waits for an answer beyond the patience of the request itself.
-const TIMEOUT: Span = Span::from_secs(3);
+const TIMEOUT: Nanos = Nanos::from_secs(3);
 
 /// Between two herds: all clients that take part ask at the same moments.
 const HERD_EVERY_MS: u64 = 3_000;
@@ -32,7 +32,7 @@ const TRIES_MAX: u32 = 6;
 #[derive(Clone, Copy, Debug)]
 pub struct Ground<'a> {
     /// The time.
-    pub now: Span,
+    pub now: Nanos,
     /// Nodes it may ask.
     pub nodes: &'a [NodeId],
     /// How many resources there are.
@@ -51,7 +51,7 @@ pub struct Ask {
     /// What.
     pub call: history::Call,
     /// When the client loses patience.
-    pub patience: Span,
+    pub patience: Nanos,
     /// Whether it does so before it is answered, on purpose.
     pub is_cancelled: bool,
     /// Whether the answer is lost on the way.
@@ -87,7 +87,7 @@ pub struct Client {
     number: history::ClientId,
     temper: ClientBehaviour,
     random: Random,
-    tasks: BTreeMap<(Span, u64), Task>,
+    tasks: BTreeMap<(Nanos, u64), Task>,
     tasks_planned: u64,
     open: BTreeMap<Token, Intent>,
     tokens: Token,
@@ -129,9 +129,9 @@ struct Intent {
     purpose: Purpose,
     attempt: u32,
     tries: u32,
-    max_wait: Span,
-    first_asked_at: Option<Span>,
-    asked_at: Span,
+    max_wait: Nanos,
+    first_asked_at: Option<Nanos>,
+    asked_at: Nanos,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +150,7 @@ enum Purpose {
 impl Client {
     /// A client that begins to ask soon.
     pub fn new(number: history::ClientId, temper: ClientBehaviour, mut random: Random) -> Client {
-        let begin = Span::from_millis(random.below(temper.think_ms) + 300);
+        let begin = Nanos::from_millis(random.below(temper.think_ms) + 300);
         let mut client = Client {
             number,
             temper,
@@ -169,7 +169,7 @@ impl Client {
         };
         client.plan(begin, Task::Request);
         if client.temper.herd > 0 {
-            client.plan(Span::from_millis(HERD_EVERY_MS), Task::Herd);
+            client.plan(Nanos::from_millis(HERD_EVERY_MS), Task::Herd);
         }
         client
     }
@@ -200,7 +200,7 @@ impl Client {
     }
 
     /// When it next does something by itself.
-    pub fn wakes_at(&self) -> Option<Span> {
+    pub fn wakes_at(&self) -> Option<Nanos> {
         self.tasks.first_key_value().map(|((at, _), _)| *at)
     }
 
@@ -224,7 +224,7 @@ impl Client {
             Task::Request => {
                 let shortest = if self.job.is_some() { self.temper.think_ms } else { 1 };
                 let pause = self.random.between(shortest, 2 * self.temper.think_ms);
-                self.plan(ground.now + Span::from_millis(pause), Task::Request);
+                self.plan(ground.now + Nanos::from_millis(pause), Task::Request);
                 if !ground.is_quiet {
                     let intent = self.draw_request(ground);
                     moves.asks.push(self.ask(intent, ground));
@@ -232,7 +232,7 @@ impl Client {
                 }
             }
             Task::Herd => {
-                self.plan(ground.now + Span::from_millis(HERD_EVERY_MS), Task::Herd);
+                self.plan(ground.now + Nanos::from_millis(HERD_EVERY_MS), Task::Herd);
                 if !ground.is_quiet {
                     seen.hit("herd");
                     for _ in 0..self.temper.herd {
@@ -297,7 +297,7 @@ impl Client {
             false => 0,
         };
         let intent = Intent::new(Command::from(acquire), Purpose::Acquire);
-        Intent { max_wait: Span::from_millis(max_wait_ms), ..intent }
+        Intent { max_wait: Nanos::from_millis(max_wait_ms), ..intent }
     }
 
     /// Now and then, the bearer of a token touches a permit that is most probably another's.
@@ -342,14 +342,14 @@ impl Client {
         let to = if stray { *self.random.pick(ground.nodes) } else { self.leader };
         let is_cancelled = intent.purpose == Purpose::Acquire && self.chance(self.temper.cancels);
         let patience = match is_cancelled {
-            true => Span(self.random.between(0, 60_000_000)),
+            true => Nanos(self.random.between(0, 60_000_000)),
             false => intent.max_wait + TIMEOUT,
         };
         let call = history::Call {
             command: intent.command.clone(),
             attempt: intent.attempt,
             max_wait: intent.max_wait,
-            waited_for: Span(ground.now.0 - first_asked_at.0),
+            waited_for: Nanos(ground.now.0 - first_asked_at.0),
         };
         let is_trespass = intent.purpose == Purpose::Trespass;
         self.open.insert(self.tokens, intent);
@@ -357,7 +357,7 @@ impl Client {
         Ask { token: self.tokens, to, call, patience, is_cancelled, is_deaf, is_trespass }
     }
 
-    fn crash(&mut self, now: Span, seen: &mut Coverage) {
+    fn crash(&mut self, now: Nanos, seen: &mut Coverage) {
         if !self.held.is_empty() {
             seen.hit("holder crashed");
         }
@@ -365,24 +365,24 @@ impl Client {
         self.tasks.clear();
         self.open.clear();
         self.vendor_calls = VendorCalls::default();
-        let down = Span::from_millis(self.random.between(500, 5_000));
+        let down = Nanos::from_millis(self.random.between(500, 5_000));
         self.plan(now + down, Task::Request);
     }
 
-    fn plan_haunting(&mut self, now: Span, permit: PermitId) {
+    fn plan_haunting(&mut self, now: Nanos, permit: PermitId) {
         if self.chance(self.temper.haunts) {
-            let after = Span::from_millis(*self.random.pick(&[0, 100, 600, 3_000]));
+            let after = Nanos::from_millis(*self.random.pick(&[0, 100, 600, 3_000]));
             self.plan(now + after, Task::Haunt(permit));
         }
     }
 
-    fn plan_again(&mut self, now: Span, intent: Intent) {
+    fn plan_again(&mut self, now: Nanos, intent: Intent) {
         let pause_ms = *self.random.pick(&[0, 3, 30, 300]);
-        let pause = Span::from_millis(self.random.below(pause_ms + 1));
+        let pause = Nanos::from_millis(self.random.below(pause_ms + 1));
         self.plan(now + pause, Task::Send(Box::new(intent)));
     }
 
-    fn plan(&mut self, at: Span, task: Task) {
+    fn plan(&mut self, at: Nanos, task: Task) {
         self.tasks_planned += 1;
         self.tasks.insert((at, self.tasks_planned), task);
     }
@@ -394,8 +394,8 @@ impl Client {
 
 impl Intent {
     fn new(command: Command, purpose: Purpose) -> Intent {
-        let (attempt, tries, max_wait) = (1, 0, Span::ZERO);
-        Intent { command, purpose, attempt, tries, max_wait, first_asked_at: None, asked_at: Span::ZERO }
+        let (attempt, tries, max_wait) = (1, 0, Nanos::ZERO);
+        Intent { command, purpose, attempt, tries, max_wait, first_asked_at: None, asked_at: Nanos::ZERO }
     }
 }
 

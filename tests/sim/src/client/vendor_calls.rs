@@ -20,7 +20,7 @@ pub struct Reading {
     /// Which node.
     pub to: NodeId,
     /// Of which call.
-    pub called: Called,
+    pub called: CallTarget,
 }
 
 /// Calls whose permits are still held.
@@ -48,18 +48,18 @@ impl VendorCalls {
 
 impl Client {
     /// The call is sent somewhere between now and the last moment, often at that.
-    pub(super) fn plan_vendor_call(&mut self, now: Span, permit: PermitId, last: Span) {
+    pub(super) fn plan_vendor_call(&mut self, now: Nanos, permit: PermitId, last: Nanos) {
         if last < now {
             return self.plan(now, Task::Release(permit));
         }
-        let at = if self.chance(500) { last } else { Span(self.random.between(now.0, last.0)) };
+        let at = if self.chance(500) { last } else { Nanos(self.random.between(now.0, last.0)) };
         self.plan(at, Task::CallVendor(permit));
     }
 
     /// The vendor answers a call, some time after it has arrived.
-    pub fn hear(&mut self, now: Span, permit: PermitId, said: Said) {
+    pub fn hear(&mut self, now: Nanos, permit: PermitId, said: Said) {
         self.vendor_calls.answers.insert(permit, said);
-        let takes = Span::from_millis(self.random.between(1, self.temper.hold_ms));
+        let takes = Nanos::from_millis(self.random.between(1, self.temper.hold_ms));
         self.plan(now + takes, Task::Tell(permit));
     }
 
@@ -71,14 +71,14 @@ impl Client {
         self.tokens += 1;
         let (token, to) = (self.tokens, *self.random.pick(ground.nodes));
         self.vendor_calls.readings.insert(token, permit);
-        moves.readings.push(Reading { token, to, called: Called::With(permit) });
+        moves.readings.push(Reading { token, to, called: CallTarget::With(permit) });
     }
 
     /// The node has said by whose preset it reads the answer; if not, another one is told. Releases the permit with the answer as it
     /// was read.
-    pub(super) fn read(&mut self, now: Span, permit: PermitId, reply: Option<&Reply>) {
+    pub(super) fn read(&mut self, now: Nanos, permit: PermitId, reply: Option<&Reply>) {
         let Some(Reply::FeedbackRules(rules)) = reply else {
-            let pause = Span::from_millis(self.random.between(10, 300));
+            let pause = Nanos::from_millis(self.random.between(10, 300));
             return self.plan(now + pause, Task::Tell(permit));
         };
         let outcome = self.vendor_calls.outcome(permit);
@@ -112,7 +112,7 @@ impl Client {
             consumer: Label::default(),
             subject: Label::default(),
         });
-        let pause = Span::from_millis(self.random.between(20, 1_000));
+        let pause = Nanos::from_millis(self.random.between(20, 1_000));
         self.plan(ground.now + pause, Task::Send(Box::new(Intent::new(report, Purpose::Report))));
     }
 }

@@ -1,13 +1,13 @@
 //! Where nodes stand at a moment, and what is left at the end.
 
-use tollgate_limiter::{Label, LimitName, PermitId, ResourceName, Span};
+use tollgate_limiter::{Label, LimitName, Nanos, PermitId, ResourceName};
 use tollgate_replica::members::NodeId;
 
 /// Where a node stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct NodePosition {
     /// Real time.
-    pub at: Span,
+    pub at: Nanos,
     /// Which node.
     pub node: NodeId,
     /// The last entry that its state contains.
@@ -20,9 +20,9 @@ pub struct Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interregnum {
     /// When it is asked.
-    pub began_at: Span,
+    pub began_at: Nanos,
     /// From when on somebody serves.
-    pub ended_at: Span,
+    pub ended_at: Nanos,
 }
 
 /// How far members have come with what one of them had applied some time before: while clients ask, they are never quite
@@ -30,26 +30,26 @@ pub struct Interregnum {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     /// When it was noted how far the furthest one was.
-    pub noted_at: Span,
+    pub noted_at: Nanos,
     /// The last entry that this one had applied.
     pub index: u64,
     /// When they were compared.
-    pub at: Span,
+    pub at: Nanos,
     /// Where those stood then that were members all the while, and whose processes ran all the while.
-    pub nodes: Vec<Standing>,
+    pub nodes: Vec<NodePosition>,
 }
 
 /// How a run ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ending {
     /// When.
-    pub at: Span,
+    pub at: Nanos,
     /// Since when nothing failed any more; absent when faults went on to the end.
-    pub healed_at: Option<Span>,
+    pub healed_at: Option<Nanos>,
     /// All slots whose lease had not run out, as the cluster said at the end; absent when nobody led, who could have said it.
     pub held: Option<Vec<Held>>,
     /// Every member at the end; empty where nobody can look inside.
-    pub nodes: Vec<Standing>,
+    pub nodes: Vec<NodePosition>,
 }
 
 /// A slot that is held.

@@ -1,6 +1,6 @@
 //! What became of permits at the vendor.
 
-use tollgate_limiter::{Label, PermitId, Span};
+use tollgate_limiter::{Label, Nanos, PermitId};
 use tollgate_replica::members::NodeId;
 
 use crate::vendor::Said;
@@ -9,7 +9,7 @@ use crate::vendor::Said;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VendorCall {
     /// Real time.
-    pub at: Span,
+    pub at: Nanos,
     /// With which permit.
     pub permit: PermitId,
     /// What the vendor answered.
@@ -24,7 +24,7 @@ pub struct Reading {
     /// Which node.
     pub node: NodeId,
     /// When it answered, in real time.
-    pub at: Span,
+    pub at: Nanos,
     /// The vendor whose preset it took; empty: none.
     pub vendor: Label,
 }

@@ -24,11 +24,11 @@ use self::{
 use crate::{
     acquire::{ask, coalesced::Coalesced, decide::Decide, request::Acquire},
     client::Client,
-    clock::Moment,
+    clock::SleepAwareInstant,
     debug::debug,
     error::Error,
     permit::Permit,
-    transport::attempt::Terms,
+    transport::attempt::RetryBudget,
 };
 
 /// Asks for many permits over one stream, which costs both sides far less than a call for each: for workers with thousands
@@ -109,8 +109,8 @@ impl Decide for PermitStream {
     async fn decide(&self, acquire: &Acquire) -> Result<Coalesced, Error> {
         let Acquire { request, keep, deadline, waits_since, .. } = acquire;
         let (reply, answer) = oneshot::channel();
-        let asked_at = waits_since.unwrap_or_else(Moment::now);
-        let ends_at = Terms::acquiring(acquire.wait_left(), *deadline).end();
+        let asked_at = waits_since.unwrap_or_else(SleepAwareInstant::now);
+        let ends_at = RetryBudget::acquiring(acquire.wait_left(), *deadline).end();
         let id = number(self.next.fetch_add(1, Ordering::Relaxed), keep.own_id);
         let call = OpenCall::new(acquire.same(), asked_at, ends_at, reply);
         self.tell(Event::Ask(id, Box::new(call)));

@@ -8,7 +8,7 @@ use tollgate_proto::v1::{self, stream_call};
 
 use crate::{
     acquire::{coalesced::Coalesced, decide::numbered, request::Acquire},
-    clock::Moment,
+    clock::SleepAwareInstant,
     duration::to_wire,
     error::Error,
     transport::{attempt::BACKOFF, fault::Fault},
@@ -20,7 +20,7 @@ const MARGIN: Duration = Duration::from_millis(100);
 /// A request that is not decided.
 pub(super) struct OpenCall {
     pub(super) acquire: Acquire,
-    pub(super) asked_at: Moment,
+    pub(super) asked_at: SleepAwareInstant,
     /// From then until the last try.
     pub(super) waited_for: Duration,
     pub(super) ends_at: Instant,
@@ -36,7 +36,7 @@ pub(super) struct OpenCall {
 impl OpenCall {
     pub(super) fn new(
         acquire: Acquire,
-        asked_at: Moment,
+        asked_at: SleepAwareInstant,
         ends_at: Instant,
         reply: oneshot::Sender<Result<Coalesced, Error>>,
     ) -> OpenCall {

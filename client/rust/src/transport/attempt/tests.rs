@@ -42,7 +42,7 @@ async fn ends(deadline: u64, answer: impl Fn(u32) -> Status) -> Error {
 
 async fn ends_as(repeat: Repeat, deadline: u64, answer: impl Fn(u32) -> Status) -> Error {
     let nodes = nodes(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
-    let terms = Terms::at_once(Duration::from_millis(deadline), repeat);
+    let terms = RetryBudget::at_once(Duration::from_millis(deadline), repeat);
     let ask = |attempt: Try| std::future::ready(Err::<Response<()>, _>(answer(attempt.number)));
     match call(&nodes, terms, ask).await {
         Err(failed) => failed.error,
@@ -108,7 +108,7 @@ async fn a_full_queue_is_asked_again_and_told_at_the_end() {
 #[tokio::test(start_paused = true)]
 async fn a_try_that_waits_is_given_the_wait_on_top() {
     let nodes = nodes(&["127.0.0.1:1"]);
-    let terms = Terms::acquiring(Duration::from_secs(60), Duration::from_secs(10));
+    let terms = RetryBudget::acquiring(Duration::from_secs(60), Duration::from_secs(10));
     let began = Instant::now();
     let mut timeouts = Vec::new();
     let failed = call(&nodes, terms, |attempt| {
@@ -138,6 +138,6 @@ async fn what_takes_long_to_compute_is_asked_for_once() {
         sleep(Duration::from_secs(8)).await;
         Ok(Response::new(attempt.number))
     };
-    let answered = call(&nodes, Terms::computing(Duration::from_secs(10)), ask).await;
+    let answered = call(&nodes, RetryBudget::computing(Duration::from_secs(10)), ask).await;
     assert_eq!(answered.ok().map(|answered| answered.message), Some(1));
 }

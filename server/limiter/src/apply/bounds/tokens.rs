@@ -8,7 +8,7 @@ const OTHER: TokenId = TokenId(2);
 fn token(number: u8, share_percent: u32) -> Command {
     Command::CreateToken(Box::new(Token {
         name: LimitName::new(&format!("token-{number}")).unwrap(),
-        proof: Proof::Secret(SecretHash([number; 32])),
+        proof: Credential::Secret(SecretHash([number; 32])),
         permissions: Permissions { permits: true, administration: true, ..Permissions::default() },
         resources: vec![ResourcePattern::new("**").unwrap()],
         consumers: vec![],
@@ -42,7 +42,7 @@ impl Fleet {
 }
 
 fn exceeded(of: TokenQuota, max: u64) -> CommandResult {
-    Err(Rejection::TokenQuotaExceeded { of, max })
+    Err(CommandError::TokenQuotaExceeded { of, max })
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn leases_are_left_for_others() {
     assert!(all_granted(&answers[..250]));
     assert!(answers[250..].iter().all(|answer| *answer == exceeded(TokenQuota::Leases, 250)));
     assert!(all_granted(&fleet.acquire_as(OTHER, "a", 0..250)) && all_granted(&fleet.acquire("a", 1)));
-    assert_eq!(fleet.release(1), Ok(CommandOutcome::Released(Span::ZERO)));
+    assert_eq!(fleet.release(1), Ok(CommandOutcome::Released(Nanos::ZERO)));
     assert!(all_granted(&fleet.acquire_as(FLOOD, "a", 300..301)));
 }
 
@@ -62,9 +62,9 @@ fn a_flood_forgets_its_own_permits() {
     assert!(all_granted(&fleet.acquire_as(OTHER, "a", 0..1)));
     assert!(all_granted(&fleet.acquire_as(FLOOD, "a", 0..2_000)));
     assert_eq!(fleet.limiter.totals().permits_live, 251);
-    assert_eq!(fleet.release(1_751), Err(Rejection::PermitEnded));
-    assert_eq!(fleet.release(1_752), Ok(CommandOutcome::Released(Span::ZERO)));
-    assert_eq!(fleet.release(1), Ok(CommandOutcome::Released(Span::ZERO)));
+    assert_eq!(fleet.release(1_751), Err(CommandError::PermitEnded));
+    assert_eq!(fleet.release(1_752), Ok(CommandOutcome::Released(Nanos::ZERO)));
+    assert_eq!(fleet.release(1), Ok(CommandOutcome::Released(Nanos::ZERO)));
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn results_are_left_for_others() {
         fleet.limiter.apply(fleet.stamp, &[Command::Release(release)], &mut answers);
         true
     };
-    let hour = Span::from_secs(3_600);
+    let hour = Nanos::from_secs(3_600);
     assert!(call(OTHER, "a", 0, hour));
     for number in 0..5_000 {
         assert!(call(FLOOD, names[number % 4 + 1], number, hour + hour));

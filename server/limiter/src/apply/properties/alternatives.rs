@@ -17,7 +17,7 @@ fn alone(limiter: &Limiter, stamp: Stamp, acquire: &Acquire, alternative: u32) -
 }
 
 /// The denial that ends first, as the answer states it.
-fn ends(denial: &Denial) -> (bool, Option<Span>) {
+fn ends(denial: &Denial) -> (bool, Option<Nanos>) {
     (denial.retry_after.is_none(), denial.retry_after)
 }
 
@@ -32,7 +32,7 @@ proptest! {
                 for earlier in 0..grant.alternative {
                     let passed = alone(before, stamp, acquire, earlier);
                     prop_assert!(
-                        matches!(passed, Ok(CommandOutcome::Denied(_)) | Err(Rejection::TooManyScopeValues { .. })),
+                        matches!(passed, Ok(CommandOutcome::Denied(_)) | Err(CommandError::TooManyScopeValues { .. })),
                         "{earlier} was passed over, and alone it says {passed:?}"
                     );
                 }

@@ -7,7 +7,7 @@ use super::{
     generate::{kind, log, permit_command, plain_acquire, span},
     walk,
 };
-use crate::{apply::Limiter, model::*, rules::Rules};
+use crate::{apply::Limiter, log_version::LogVersion, model::*};
 
 /// What somebody does next, after a while.
 #[derive(Clone, Debug)]
@@ -21,10 +21,10 @@ struct LiveGrant {
     permit: PermitId,
     at: Stamp,
     amount: u64,
-    lease: Option<Span>,
+    lease: Option<Nanos>,
 }
 
-fn steps() -> impl Strategy<Value = Vec<(Span, Step)>> {
+fn steps() -> impl Strategy<Value = Vec<(Nanos, Step)>> {
     let acquire = (select(vec!["crm", "crm", "sync", "export"]), 1u64..4)
         .prop_map(|(consumer, cost)| Step::Acquire(consumer, cost));
     let step = prop_oneof![6 => acquire, 1 => (0usize..8).prop_map(Step::NotSent)];
@@ -49,29 +49,12 @@ fn definition(kind: LimitKind, reserve: u32) -> Resource {
         schedule: None,
     };
     let budgets = vec![budget("crm", reserve), budget("sync", 80 - reserve)];
-    let limit = Limit {
-        name: LimitName::new("limit").unwrap(),
-        operations: vec![],
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 1,
-        shadow: false,
-        renamed_from: None,
-        kind,
-    };
+    let limit = Limit::new(LimitName::new("limit").unwrap(), kind);
     Resource {
-        name: ResourceName::new("acme").unwrap(),
-        limits: vec![limit],
-        keys: vec![],
-        dispatch_tolerance: Span::from_millis(1),
-        settle_within: Span::from_secs(3600),
-        description: Description::default(),
+        dispatch_tolerance: Nanos::from_millis(1),
+        settle_within: Nanos::from_secs(3600),
         budgets,
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
+        ..Resource::new(ResourceName::new("acme").unwrap(), vec![limit])
     }
 }
 
@@ -79,13 +62,13 @@ fn definition(kind: LimitKind, reserve: u32) -> Resource {
 /// whatever else happened. `None`: the model cannot tell for this kind.
 fn is_promised(reserve: &LimitKind, grants: &[LiveGrant], amount: u64, now: Stamp) -> Option<bool> {
     // Windows also count what may arrive in them.
-    let tolerance = Span::from_millis(1);
+    let tolerance = Nanos::from_millis(1);
     let since = |from: usize| {
         let sum = grants[from..].iter().map(|grant| u128::from(grant.amount)).sum::<u128>();
         (now.cluster.since(grants[from].at.cluster), sum + u128::from(amount))
     };
-    let holds = |rule: &dyn Fn(Span, u128) -> bool| {
-        rule(Span::ZERO, amount.into())
+    let holds = |rule: &dyn Fn(Nanos, u128) -> bool| {
+        rule(Nanos::ZERO, amount.into())
             && (0..grants.len()).map(since).all(|(elapsed, sum)| rule(elapsed, sum))
     };
     Some(match reserve {
@@ -95,13 +78,13 @@ fn is_promised(reserve: &LimitKind, grants: &[LiveGrant], amount: u64, now: Stam
                 <= u128::from(elapsed.0) * u128::from(bucket.refill_amount)
         }),
         LimitKind::SlidingWindow(window) => {
-            let width = Span(window.period.0.div_ceil(window.resolution.into()));
+            let width = Nanos(window.period.0.div_ceil(window.resolution.into()));
             let counts_for = window.period + tolerance + width;
             holds(&|elapsed, sum| elapsed > counts_for || sum <= u128::from(window.amount))
         }
         // A grant counts in two windows at most.
         LimitKind::FixedWindow(window) if window.anchor == Anchor::Epoch => {
-            let counts_for = Span(window.period.0 * 2);
+            let counts_for = Nanos(window.period.0 * 2);
             holds(&|elapsed, sum| elapsed > counts_for || sum <= u128::from(window.amount))
         }
         LimitKind::Concurrency(concurrency) if concurrency.counts_after.is_zero() => {
@@ -123,7 +106,7 @@ proptest! {
         let resource = definition(kind, reserve);
         let reserve = resource.limits[0].kind.share(reserve);
         let create = [Command::from(resource.clone())];
-        let (mut limiter, answers) = applied(&Limiter::new(Rules::LATEST), BIRTH, &create);
+        let (mut limiter, answers) = applied(&Limiter::new(LogVersion::LATEST), BIRTH, &create);
         // Leaky buckets have no reserves, and few slots cannot be divided.
         if answers[0].is_err() || reserve.amount() == 0 {
             return Ok(());

@@ -7,7 +7,7 @@ use proptest::{collection::vec, option, prelude::*, sample::select};
 use super::{BIRTH, applied, generate::plain_acquire};
 use crate::{Limiter, model::*};
 
-const GRACE: Span = Span::from_secs(2);
+const GRACE: Nanos = Nanos::from_secs(2);
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -15,7 +15,7 @@ enum Step {
     Acquire {
         key: &'static str,
         slot: bool,
-        lease: Option<Span>,
+        lease: Option<Nanos>,
     },
     Renew {
         permit: u64,
@@ -23,15 +23,15 @@ enum Step {
     Release {
         permit: u64,
         outcome: CallOutcome,
-        result: Option<(u8, Span)>,
+        result: Option<(u8, Nanos)>,
     },
     Invalidate(CoalesceKeys),
-    Wait(Span),
+    Wait(Nanos),
     Restore,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let spans = |secs: &[u64]| select(secs.iter().copied().map(Span::from_secs).collect::<Vec<_>>());
+    let spans = |secs: &[u64]| select(secs.iter().copied().map(Nanos::from_secs).collect::<Vec<_>>());
     let key = || select(vec!["a/1", "a/2", "b"]);
     let result = option::weighted(0.7, (any::<u8>(), spans(&[5, 20, 600])));
     let outcome = select(vec![CallOutcome::Ok, CallOutcome::ClientError, CallOutcome::NotSent]);
@@ -58,48 +58,29 @@ fn coalesce_key(key: &str) -> CoalesceKey {
 
 fn limit(name: &str, operation: &str, kind: LimitKind) -> Limit {
     Limit {
-        name: LimitName::new(name).unwrap(),
         operations: vec![Label::new(operation).unwrap()],
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 1,
-        shadow: false,
-        renamed_from: None,
-        kind,
+        ..Limit::new(LimitName::new(name).unwrap(), kind)
     }
 }
 
 fn resource() -> Resource {
-    let (capacity, refill_period) = (5, Span::from_secs(1));
+    let (capacity, refill_period) = (5, Nanos::from_secs(1));
     let bucket = LimitKind::TokenBucket(TokenBucket { capacity, refill_amount: 1, refill_period });
     let slots = LimitKind::Concurrency(Concurrency {
         slots: 2,
-        lease_default: Span::from_secs(4),
-        lease_max: Span::from_secs(60),
+        lease_default: Nanos::from_secs(4),
+        lease_max: Nanos::from_secs(60),
         grace: GRACE,
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     });
-    Resource {
-        name: plain_acquire().resource,
-        limits: vec![limit("burst", "*", bucket), limit("slots", "long", slots)],
-        keys: vec![],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: Span::from_secs(60),
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Default::default(),
-        operation_costs: vec![],
-        known_operations: Default::default(),
-    }
+    Resource::new(plain_acquire().resource, vec![limit("burst", "*", bucket), limit("slots", "long", slots)])
 }
 
 /// What should be true of a key.
 #[derive(Clone, Debug, Default)]
 struct Known {
-    call: Option<(PermitId, Span, ClusterTime)>,
+    call: Option<(PermitId, Nanos, ClusterTime)>,
     is_outdated: bool,
     result: Option<(u8, ClusterTime, ClusterTime)>,
 }
@@ -144,7 +125,7 @@ impl Model {
         answers.remove(0)
     }
 
-    fn acquire(&mut self, key: &'static str, slot: bool, lease: Option<Span>) -> Result<(), TestCaseError> {
+    fn acquire(&mut self, key: &'static str, slot: bool, lease: Option<Nanos>) -> Result<(), TestCaseError> {
         let operation = Label::new(if slot { "long" } else { "short" }).unwrap();
         let coalesce_key = Some(coalesce_key(key));
         let acquire = Acquire { operation, lease, coalesce_key, ..plain_acquire() };
@@ -179,7 +160,7 @@ impl Model {
         Ok(())
     }
 
-    fn release(&mut self, permit: PermitId, outcome: CallOutcome, result: Option<(u8, Span)>) {
+    fn release(&mut self, permit: PermitId, outcome: CallOutcome, result: Option<(u8, Nanos)>) {
         let result = result.filter(|_| outcome != CallOutcome::NotSent);
         let bytes = |byte: u8| ResultBytes::new(&[byte]).unwrap();
         let reported = result.map(|(byte, ttl)| CallResult { bytes: bytes(byte), ttl });

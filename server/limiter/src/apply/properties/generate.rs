@@ -16,7 +16,7 @@ use crate::model::*;
 /// One entry of a log: how long after the last, and what is in it.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    pub after: Span,
+    pub after: Nanos,
     pub commands: Vec<Command>,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn log(
         let commands = resources.into_iter().zip(["acme", "zeta"]).map(|(resource, name)| {
             Command::from(Resource { name: ResourceName::new(name).unwrap(), ..resource })
         });
-        let create = Entry { after: Span::ZERO, commands: commands.collect() };
+        let create = Entry { after: Nanos::ZERO, commands: commands.collect() };
         std::iter::once(create).chain(entries).collect()
     })
 }
@@ -71,7 +71,7 @@ pub(super) fn permit_command() -> impl Strategy<Value = Command> + Clone {
 /// Pauses and resumptions as often as one another, so that neither keeps everything closed.
 fn order() -> impl Strategy<Value = Command> + Clone {
     let of = || (resource_name(), label(&["", "blue", "green"]));
-    let lasts = option::weighted(0.8, select(vec![1, 7, 900, 90_000]).prop_map(Span::from_millis));
+    let lasts = option::weighted(0.8, select(vec![1, 7, 900, 90_000]).prop_map(Nanos::from_millis));
     let pause = (of(), lasts).prop_map(|((resource, key), left)| {
         Command::PauseResource(PauseResource {
             resource,
@@ -85,9 +85,12 @@ fn order() -> impl Strategy<Value = Command> + Clone {
     let state = select(vec![KeyState::Active, KeyState::Active, KeyState::Draining, KeyState::Disabled]);
     let key = (resource_name(), label(&["blue", "green"]), state)
         .prop_map(|(resource, key, state)| Command::SetKeyState(SetKeyState { resource, key, state }));
-    let wait = select(vec![1, 7, 900, 90_000]).prop_map(Span::from_millis);
+    let wait = select(vec![1, 7, 900, 90_000]).prop_map(Nanos::from_millis);
     let hold_back = (of(), wait).prop_map(|((resource, key), wait)| {
-        Command::HoldBack(HoldBack { called: Called::Of { resource, key }, wait, reason: Label::default() })
+        let answer = VendorAnswer { wait: Some(wait), ..VendorAnswer::default() };
+        let (operation, consumer, subject) = Default::default();
+        let outcome = CallOutcome::Unknown;
+        Command::from(Report { resource, key, permit: None, outcome, answer, operation, consumer, subject })
     });
     prop_oneof![3 => pause, 4 => resume, 2 => key, 1 => hold_back]
 }
@@ -155,8 +158,8 @@ fn other_resource(
 }
 
 pub(super) fn resource() -> impl Strategy<Value = Resource> + Clone {
-    let tolerance = select(vec![0, 1, 4]).prop_map(Span::from_millis);
-    let settle = select(vec![0, 5, 2000]).prop_map(Span::from_millis);
+    let tolerance = select(vec![0, 1, 4]).prop_map(Nanos::from_millis);
+    let settle = select(vec![0, 5, 2000]).prop_map(Nanos::from_millis);
     let vendor = (option::weighted(0.3, circuit_breaker()), feedback_rules());
     (vec(limit(), 1..5), tolerance, settle, vec(budget(), 0..4), vendor).prop_map(
         |(limits, dispatch_tolerance, settle_within, budgets, (circuit_breaker, feedback))| {
@@ -165,18 +168,13 @@ pub(super) fn resource() -> impl Strategy<Value = Resource> + Clone {
                 .map(|(index, limit)| Limit { name: limit_name(index, &limit), ..limit })
                 .collect();
             Resource {
-                name: ResourceName::new("acme").unwrap(),
                 keys: vec![Label::new("blue").unwrap(), Label::new("green").unwrap()],
                 dispatch_tolerance,
                 settle_within,
-                description: Description::default(),
                 budgets: (0..).zip(budgets).map(|(index, wish)| wish.of(index, &limits)).collect(),
-                queueing: Queueing::default(),
                 circuit_breaker: circuit_breaker.map(Box::new),
                 feedback: Box::new(feedback),
-                operation_costs: vec![],
-                known_operations: Default::default(),
-                limits,
+                ..Resource::new(ResourceName::new("acme").unwrap(), limits)
             }
         },
     )
@@ -195,20 +193,18 @@ fn limit() -> impl Strategy<Value = Limit> + Clone {
     let operations = select(vec![vec![], vec![], vec!["search"], vec!["batch/*"]]);
     (kind(), scope, dimension, operations, prop::bool::weighted(0.15), select(vec![1u32, 2, 100])).prop_map(
         |(kind, scope, dimension, operations, shadow, max_scope_values)| Limit {
-            name: LimitName::new("unnamed").unwrap(),
             operations: operations.into_iter().map(|pattern| Label::new(pattern).unwrap()).collect(),
             dimension: dimension.filter(|_| kind.concurrency().is_none()),
             scope,
             max_scope_values,
             shadow,
-            renamed_from: None,
-            kind,
+            ..Limit::new(LimitName::new("unnamed").unwrap(), kind)
         },
     )
 }
 
 pub(super) fn kind() -> impl Strategy<Value = LimitKind> + Clone {
-    let period = || select(vec![10, 17, 1000]).prop_map(Span::from_millis);
+    let period = || select(vec![10, 17, 1000]).prop_map(Nanos::from_millis);
     let amount = || 4u64..12;
     let token = (amount(), 1u64..9, period()).prop_map(|(capacity, refill_amount, refill_period)| {
         LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period })
@@ -225,16 +221,16 @@ pub(super) fn kind() -> impl Strategy<Value = LimitKind> + Clone {
     let fixed = (amount(), period(), anchor, 0u64..3).prop_map(|(amount, period, anchor, skew)| {
         let period = anchor.nominal_period().unwrap_or(period);
         let max_clock_skew =
-            if anchor == Anchor::FirstRequest { Span::ZERO } else { Span::from_millis(skew) };
+            if anchor == Anchor::FirstRequest { Nanos::ZERO } else { Nanos::from_millis(skew) };
         LimitKind::FixedWindow(FixedWindow { amount, period, anchor, max_clock_skew })
     });
-    let kept = || select(vec![0, 0, 3, 700]).prop_map(Span::from_millis);
+    let kept = || select(vec![0, 0, 3, 700]).prop_map(Nanos::from_millis);
     let slots = (1u32..4, select(vec![4, 900]), kept(), kept(), kept()).prop_map(
         |(slots, lease, grace, quarantine, counts_after)| {
             LimitKind::Concurrency(Concurrency {
                 slots,
-                lease_default: Span::from_millis(lease),
-                lease_max: Span::from_millis(1000),
+                lease_default: Nanos::from_millis(lease),
+                lease_max: Nanos::from_millis(1000),
                 grace,
                 counts_after,
                 quarantine,
@@ -256,16 +252,16 @@ fn permit() -> impl Strategy<Value = PermitId> + Clone {
     (0u64..12).prop_map(PermitId)
 }
 
-pub(super) fn lease() -> impl Strategy<Value = Span> + Clone {
-    select(vec![1, 5, 400, 1000]).prop_map(Span::from_millis)
+pub(super) fn lease() -> impl Strategy<Value = Nanos> + Clone {
+    select(vec![1, 5, 400, 1000]).prop_map(Nanos::from_millis)
 }
 
-pub(super) fn span() -> impl Strategy<Value = Span> + Clone {
+pub(super) fn span() -> impl Strategy<Value = Nanos> + Clone {
     prop_oneof![
-        2 => Just(Span::ZERO),
-        3 => (0u64..20_000_000).prop_map(Span),
-        2 => (0u64..2_000).prop_map(Span::from_millis),
-        1 => (0u64..700).prop_map(Span::from_secs),
+        2 => Just(Nanos::ZERO),
+        3 => (0u64..20_000_000).prop_map(Nanos),
+        2 => (0u64..2_000).prop_map(Nanos::from_millis),
+        1 => (0u64..700).prop_map(Nanos::from_secs),
     ]
 }
 

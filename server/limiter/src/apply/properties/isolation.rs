@@ -6,19 +6,19 @@ use super::{
     BIRTH,
     generate::{acquire, lease, outcome, resource, span},
 };
-use crate::{Limiter, Rules, model::*};
+use crate::{Limiter, LogVersion, model::*};
 
 /// What a tenant does. It has one resource, and names its permits by their place among those that it was granted.
 #[derive(Clone, Debug)]
 enum Deed {
     Acquire(Box<Acquire>),
-    Renew(usize, Option<Span>),
+    Renew(usize, Option<Nanos>),
     Release(usize, CallOutcome),
 }
 
 #[derive(Clone, Debug)]
 struct Step {
-    after: Span,
+    after: Nanos,
     tenant: TokenId,
     deed: Deed,
 }
@@ -62,7 +62,7 @@ fn command(tenant: TokenId, permits: &[PermitId], deed: &Deed) -> Option<Command
 
 /// What the first tenant is answered. Its permits are told by their place.
 fn answers_of_the_first(resources: &[Resource], steps: &[Step], with_the_second: bool) -> Vec<CommandResult> {
-    let (mut limiter, mut stamp, mut answers) = (Limiter::new(Rules::LATEST), BIRTH, Vec::new());
+    let (mut limiter, mut stamp, mut answers) = (Limiter::new(LogVersion::LATEST), BIRTH, Vec::new());
     for (resource, tenant) in resources.iter().zip([TokenId(1), TokenId(2)]) {
         let resource = Resource { name: resource_of(tenant), ..resource.clone() };
         limiter.apply(stamp, &[Command::from(resource)], &mut answers);

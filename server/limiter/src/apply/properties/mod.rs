@@ -20,13 +20,13 @@ use self::{
     orders::{Orders, headroom},
 };
 use super::Limiter;
-use crate::{model::*, rules::Rules};
+use crate::{log_version::LogVersion, model::*};
 
 /// Somewhere in March 2026, so that days of 23 hours are not far.
 const BIRTH: Stamp = Stamp { cluster: ClusterTime(0), wall: WallTime(1_772_900_000_000_000_000) };
 
 /// Longer than any limit needs and any pause with an end lasts.
-const YEARS: Span = Span::from_secs(10 * 365 * 86_400);
+const YEARS: Nanos = Nanos::from_secs(10 * 365 * 86_400);
 
 /// The limiter after an entry, and what it answered.
 pub(super) fn applied(
@@ -45,7 +45,7 @@ fn walk(
     log: &[Entry],
     mut each: impl FnMut(&Limiter, Stamp, &Command, &CommandResult, &Limiter) -> Result<(), TestCaseError>,
 ) -> Result<Limiter, TestCaseError> {
-    let (mut limiter, mut stamp) = (Limiter::new(Rules::LATEST), BIRTH);
+    let (mut limiter, mut stamp) = (Limiter::new(LogVersion::LATEST), BIRTH);
     for entry in log {
         stamp = stamp.after(entry.after);
         for command in &entry.commands {
@@ -115,8 +115,8 @@ proptest! {
 
     #[test]
     fn the_same_log_gives_the_same_state_through_a_snapshot_too(log in log(any_command(), 40), cut in 0usize..40) {
-        let (mut stamp, mut limiter, mut answers) = (BIRTH, Limiter::new(Rules::LATEST), Vec::new());
-        let (mut restored, mut repeated) = (Limiter::new(Rules::LATEST), Vec::new());
+        let (mut stamp, mut limiter, mut answers) = (BIRTH, Limiter::new(LogVersion::LATEST), Vec::new());
+        let (mut restored, mut repeated) = (Limiter::new(LogVersion::LATEST), Vec::new());
         for (index, entry) in log.iter().enumerate() {
             stamp = stamp.after(entry.after);
             limiter.apply(stamp, &entry.commands, &mut answers);
@@ -145,7 +145,7 @@ proptest! {
     fn time_never_goes_backwards(log in log(any_command(), 20), back in 1u64..5_000_000_000) {
         let limiter = walk(&log, |_, _, _, _, _| Ok(()))?;
         let now = limiter.now();
-        let earlier = Stamp { cluster: now.cluster - Span(back), wall: WallTime(now.wall.0 - 1) };
+        let earlier = Stamp { cluster: now.cluster - Nanos(back), wall: WallTime(now.wall.0 - 1) };
         let (at_earlier, _) = applied(&limiter, earlier, &[]);
         let (at_now, _) = applied(&limiter, now, &[]);
         prop_assert_eq!(at_earlier, at_now);
@@ -162,7 +162,7 @@ proptest! {
                     idle.resources == after.resources && idle.permits == after.permits
                 }
                 // Idle counters have gone in the search for room.
-                Err(Rejection::TooManyScopeValues { .. }) => idle().permits == after.permits,
+                Err(CommandError::TooManyScopeValues { .. }) => idle().permits == after.permits,
                 Ok(CommandOutcome::Denied(_) | CommandOutcome::Kept) | Err(_) => same_state(&idle(), after),
                 Ok(_) => true,
             };
@@ -177,7 +177,7 @@ proptest! {
             match before.refuse(stamp, command) {
                 Some(refused) => prop_assert_eq!(&refused, answer),
                 None if asked(command).is_some() => prop_assert!(
-                    matches!(answer, Ok(CommandOutcome::Granted(_)) | Err(Rejection::TooManyScopeValues { .. })),
+                    matches!(answer, Ok(CommandOutcome::Granted(_)) | Err(CommandError::TooManyScopeValues { .. })),
                     "not refused, and yet {:?}", answer
                 ),
                 None => {}
@@ -202,10 +202,10 @@ proptest! {
             let has_hours = |budget: &Budget| budget.schedule.is_some();
             let is_scheduled = resource.is_some_and(|stored| stored.resource.budgets.iter().any(has_hours));
             prop_assert!(
-                is_scheduled && matches!(at[0], Ok(CommandOutcome::Denied(_))) || matches!(at[0], Ok(CommandOutcome::Granted(_)) | Err(Rejection::TooManyScopeValues { .. })),
+                is_scheduled && matches!(at[0], Ok(CommandOutcome::Denied(_))) || matches!(at[0], Ok(CommandOutcome::Granted(_)) | Err(CommandError::TooManyScopeValues { .. })),
                 "{denial:?}, and at retry_after {at:?}"
             );
-            let just_before = stamp.after(Span(retry_after.0 - 1));
+            let just_before = stamp.after(Nanos(retry_after.0 - 1));
             let (_, too_early) = applied(before, just_before, std::slice::from_ref(command));
             prop_assert!(matches!(&too_early[0], Ok(CommandOutcome::Denied(_))), "{denial:?}, and before it {too_early:?}");
             Ok(())
@@ -221,7 +221,7 @@ proptest! {
                 prop_assert!(orders.allow(&acquire.resource, &grant.key, stamp.cluster), "{grant:?} in spite of {orders:?}");
                 repeatable.extend(acquire.request_id.is_some().then(|| command.clone()));
             }
-            if let (Command::PauseResource(_) | Command::ResumeResource(_) | Command::SetKeyState(_) | Command::HoldBack(_), Ok(_)) = (command, answer) {
+            if let (Command::PauseResource(_) | Command::ResumeResource(_) | Command::SetKeyState(_) | Command::Report(_), Ok(_)) = (command, answer) {
                 orders.given(command, stamp.cluster);
                 let (idle, _) = applied(before, stamp, &[]);
                 prop_assert!(idle.permits == after.permits && idle.request_ids == after.request_ids);
@@ -302,7 +302,7 @@ proptest! {
             prop_assert_eq!(limiter.next_due(), at_once.next_due());
         }
         // Later there is never more than if it had not been acquired.
-        let stamp = stamp.after(Span(later));
+        let stamp = stamp.after(Nanos(later));
         let (given_back, _) = applied(&granted, stamp, &give_back);
         let without = figures(&limiter, stamp, &name);
         for (counter, (_, available)) in figures(&given_back, stamp, &name) {
@@ -395,7 +395,7 @@ impl Holders {
         Ok(())
     }
 
-    fn renewed(&mut self, permit: PermitId, now: ClusterTime, lease: Span) -> Result<(), TestCaseError> {
+    fn renewed(&mut self, permit: PermitId, now: ClusterTime, lease: Nanos) -> Result<(), TestCaseError> {
         prop_assert!(self.believes(permit, now), "revived");
         let before = self.lease_ends.insert(permit, now + lease);
         prop_assert!(before.is_some_and(|before| before <= now + lease), "shortened");

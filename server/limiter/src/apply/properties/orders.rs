@@ -32,7 +32,18 @@ impl Orders {
             Command::SetKeyState(SetKeyState { resource, key, state }) => {
                 self.states.insert((resource, key), state);
             }
-            Command::HoldBack(HoldBack { called: Called::Of { resource, key }, wait, .. }) => {
+            Command::Report(report) => {
+                // Other reports may concern only some calls.
+                let Report { resource, key, permit: None, outcome: CallOutcome::Unknown, answer, .. } =
+                    *report
+                else {
+                    return;
+                };
+                let Some(wait) =
+                    answer.wait.filter(|_| answer.exhausted.is_empty() && answer.concerns.is_none())
+                else {
+                    return;
+                };
                 let until = self.held.entry((resource, key)).or_insert(now + wait);
                 *until = (*until).max(now + wait);
             }

@@ -9,9 +9,9 @@ use super::*;
 
 fn rate_limit() -> impl Strategy<Value = LimitKind> {
     let amounts = select(vec![1u64, 3, 10, 74, 190]);
-    let periods = select(vec![100, 1_000, 7_000, 60_000]).prop_map(Span::from_millis);
+    let periods = select(vec![100, 1_000, 7_000, 60_000]).prop_map(Nanos::from_millis);
     let first = |amount, period| {
-        let (anchor, max_clock_skew) = (Anchor::FirstRequest, Span::ZERO);
+        let (anchor, max_clock_skew) = (Anchor::FirstRequest, Nanos::ZERO);
         LimitKind::FixedWindow(FixedWindow { amount, period, anchor, max_clock_skew })
     };
     (0..6, amounts, periods, 1u64..40).prop_map(move |(kind, amount, period, refill)| match kind {
@@ -25,7 +25,7 @@ fn rate_limit() -> impl Strategy<Value = LimitKind> {
 }
 
 fn any_resource() -> impl Strategy<Value = Resource> {
-    let tolerance = select(vec![0, 1]).prop_map(Span::from_millis);
+    let tolerance = select(vec![0, 1]).prop_map(Nanos::from_millis);
     (vec((rate_limit(), any::<bool>()), 1..4), tolerance).prop_map(|(kinds, dispatch_tolerance)| {
         let named = |(at, (kind, by_key)): (usize, (LimitKind, bool))| {
             let scope = if by_key { Scope::Key } else { Scope::Resource };
@@ -51,11 +51,11 @@ fn served(limiter: &mut Limiter, now: Stamp, command: &Command) -> Option<Denial
 
 /// Calls as [`served`] makes them.
 fn instant_calls(count: u64) -> WorkStep {
-    WorkStep { call_duration: Span::ZERO, ..calls(count) }
+    WorkStep { call_duration: Nanos::ZERO, ..calls(count) }
 }
 
 /// How long the calls really take, none beyond the horizon; and whether several limits delay them in turn.
-fn carried_out(mut limiter: Limiter, began: Stamp, step: &WorkStep) -> (Option<Span>, bool) {
+fn carried_out(mut limiter: Limiter, began: Stamp, step: &WorkStep) -> (Option<Nanos>, bool) {
     let consumer = Label::new("crm").unwrap();
     let command = Command::from(super::super::acquire(step, &consumer, Label::default()));
     let (mut now, mut holders, mut is_pushed_on) = (began, BTreeSet::new(), false);
@@ -72,14 +72,14 @@ fn carried_out(mut limiter: Limiter, began: Stamp, step: &WorkStep) -> (Option<S
 }
 
 /// A limiter on which some of the work was done before, and a moment a while later.
-fn in_use(resource: Resource, used: u64, later: Span) -> (Limiter, Stamp) {
+fn in_use(resource: Resource, used: u64, later: Nanos) -> (Limiter, Stamp) {
     let mut stamp = at("2026-03-28T21:30:00Z");
     let mut limiter = limiter(stamp, [resource]);
     let consumer = Label::new("other").unwrap();
     let command = Command::from(super::super::acquire(&call(), &consumer, Label::default()));
     for _ in 0..used {
         served(&mut limiter, stamp, &command);
-        stamp = stamp.after(Span::from_millis(7));
+        stamp = stamp.after(Nanos::from_millis(7));
     }
     (limiter, stamp.after(later))
 }
@@ -88,13 +88,13 @@ fn in_use(resource: Resource, used: u64, later: Span) -> (Limiter, Stamp) {
 #[test]
 fn a_sliding_window_beside_a_limit_that_is_as_tight_counts_what_it_would() {
     let pairs = [
-        (window(1, Span::from_millis(100)), sliding(10, Span::from_secs(1), 10)),
-        (sliding(1, Span::from_millis(100), 10), sliding(10, Span::from_secs(1), 10)),
-        (window(1, Span::from_secs(7)), sliding(10, Span::from_secs(60), 10)),
+        (window(1, Nanos::from_millis(100)), sliding(10, Nanos::from_secs(1), 10)),
+        (sliding(1, Nanos::from_millis(100), 10), sliding(10, Nanos::from_secs(1), 10)),
+        (window(1, Nanos::from_secs(7)), sliding(10, Nanos::from_secs(60), 10)),
     ];
     for (one, other) in pairs {
         let limits = vec![limit("one", one), limit("other", other)];
-        let (limiter, now) = in_use(resource(NAME, limits), 0, Span::ZERO);
+        let (limiter, now) = in_use(resource(NAME, limits), 0, Nanos::ZERO);
         let step = calls(6_000);
         let estimated = estimate(&limiter, now, vec![step.clone()]).duration.unwrap();
         let real = carried_out(limiter, now, &step).0.unwrap();
@@ -106,8 +106,8 @@ fn a_sliding_window_beside_a_limit_that_is_as_tight_counts_what_it_would() {
 fn what_a_bucket_keeps_back_delays_the_work_once() {
     for (capacity, per_second) in [(1, 20), (10, 100), (40, 80), (500, 100)] {
         let limits = vec![limit("it", bucket(capacity, per_second, span(1)))];
-        let resource = Resource { dispatch_tolerance: Span::from_millis(500), ..resource(NAME, limits) };
-        let (limiter, now) = in_use(resource, 0, Span::ZERO);
+        let resource = Resource { dispatch_tolerance: Nanos::from_millis(500), ..resource(NAME, limits) };
+        let (limiter, now) = in_use(resource, 0, Nanos::ZERO);
         let estimated = estimate(&limiter, now, vec![instant_calls(8_000)]).duration.unwrap();
         let real = carried_out(limiter, now, &instant_calls(8_000)).0.unwrap();
         assert!(estimated.0.abs_diff(real.0) <= real.0 / 100, "{estimated} for {real}");
@@ -119,18 +119,18 @@ fn what_a_bucket_keeps_back_delays_the_work_once() {
 fn a_window_that_opens_with_a_call_closes_a_period_after_it() {
     let opening = FixedWindow {
         amount: 3,
-        period: Span::from_secs(60),
+        period: Nanos::from_secs(60),
         anchor: Anchor::FirstRequest,
-        max_clock_skew: Span::ZERO,
+        max_clock_skew: Nanos::ZERO,
     };
-    let spaced = LeakyBucket { amount: 3, period: Span::from_secs(60) };
+    let spaced = LeakyBucket { amount: 3, period: Nanos::from_secs(60) };
     let limits = vec![
         limit("opening", LimitKind::FixedWindow(opening)),
         limit("spaced", LimitKind::LeakyBucket(spaced)),
     ];
-    let (limiter, now) = in_use(resource(NAME, limits), 0, Span::ZERO);
+    let (limiter, now) = in_use(resource(NAME, limits), 0, Nanos::ZERO);
     let estimated = estimate(&limiter, now, vec![calls(10)]).duration;
-    assert_eq!(estimated, Some(Span::from_secs(9 * 20)));
+    assert_eq!(estimated, Some(Nanos::from_secs(9 * 20)));
 }
 
 proptest! {
@@ -143,7 +143,7 @@ proptest! {
         later in 0u64..20_000,
         count in 1u64..600,
     ) {
-        let (limiter, now) = in_use(resource, used, Span::from_millis(later));
+        let (limiter, now) = in_use(resource, used, Nanos::from_millis(later));
         let step = instant_calls(count);
         let estimated = estimate(&limiter, now, vec![step.clone()]).duration;
         prop_assert_eq!(estimated, carried_out(limiter, now, &step).0);
@@ -156,7 +156,7 @@ proptest! {
         later in 0u64..20_000,
         count in 2_000u64..6_000,
     ) {
-        let (limiter, now) = in_use(resource, used, Span::from_millis(later));
+        let (limiter, now) = in_use(resource, used, Nanos::from_millis(later));
         let step = instant_calls(count);
         let estimated = estimate(&limiter, now, vec![step.clone()]).duration;
         let (real, is_by_turns) = carried_out(limiter, now, &step);

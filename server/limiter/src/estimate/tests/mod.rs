@@ -7,12 +7,12 @@ mod refusals;
 use crate::model::*;
 
 use super::HORIZON;
-use crate::{Limiter, Rules};
+use crate::{Limiter, LogVersion};
 
 const NAME: &str = "hubspot/acme";
 
-fn span(secs: u64) -> Span {
-    Span::from_secs(secs)
+fn span(secs: u64) -> Nanos {
+    Nanos::from_secs(secs)
 }
 
 fn at(time: &str) -> Stamp {
@@ -21,33 +21,24 @@ fn at(time: &str) -> Stamp {
 }
 
 fn limit(name: &str, kind: LimitKind) -> Limit {
-    Limit {
-        name: LimitName::new(name).unwrap(),
-        operations: vec![],
-        dimension: None,
-        scope: Scope::Resource,
-        max_scope_values: 100,
-        shadow: false,
-        renamed_from: None,
-        kind,
-    }
+    Limit { max_scope_values: 100, ..Limit::new(LimitName::new(name).unwrap(), kind) }
 }
 
-fn bucket(capacity: u64, refill_amount: u64, refill_period: Span) -> LimitKind {
+fn bucket(capacity: u64, refill_amount: u64, refill_period: Nanos) -> LimitKind {
     LimitKind::TokenBucket(TokenBucket { capacity, refill_amount, refill_period })
 }
 
-fn window(amount: u64, period: Span) -> LimitKind {
-    let (anchor, max_clock_skew) = (Anchor::Epoch, Span::ZERO);
+fn window(amount: u64, period: Nanos) -> LimitKind {
+    let (anchor, max_clock_skew) = (Anchor::Epoch, Nanos::ZERO);
     LimitKind::FixedWindow(FixedWindow { amount, period, anchor, max_clock_skew })
 }
 
 fn day(amount: u64, zone: &str) -> LimitKind {
     let anchor = Anchor::Midnight(TimeZoneName::new(zone).unwrap());
-    LimitKind::FixedWindow(FixedWindow { amount, period: span(86_400), anchor, max_clock_skew: Span::ZERO })
+    LimitKind::FixedWindow(FixedWindow { amount, period: span(86_400), anchor, max_clock_skew: Nanos::ZERO })
 }
 
-fn sliding(amount: u64, period: Span, resolution: u32) -> LimitKind {
+fn sliding(amount: u64, period: Nanos, resolution: u32) -> LimitKind {
     LimitKind::SlidingWindow(SlidingWindow { amount, period, resolution })
 }
 
@@ -56,27 +47,14 @@ fn slots(slots: u32) -> LimitKind {
         slots,
         lease_default: span(60),
         lease_max: span(3600),
-        grace: Span::ZERO,
-        counts_after: Span::ZERO,
-        quarantine: Span::ZERO,
+        grace: Nanos::ZERO,
+        counts_after: Nanos::ZERO,
+        quarantine: Nanos::ZERO,
     })
 }
 
 fn resource(name: &str, limits: Vec<Limit>) -> Resource {
-    Resource {
-        name: ResourceName::new(name).unwrap(),
-        limits,
-        keys: vec![],
-        dispatch_tolerance: Span::ZERO,
-        settle_within: span(60),
-        description: Description::default(),
-        budgets: vec![],
-        queueing: Queueing::default(),
-        circuit_breaker: None,
-        feedback: Box::default(),
-        operation_costs: Vec::new(),
-        known_operations: Default::default(),
-    }
+    Resource { settle_within: span(60), ..Resource::new(ResourceName::new(name).unwrap(), limits) }
 }
 
 fn keyed(limits: Vec<Limit>, keys: &[&str]) -> Resource {
@@ -86,7 +64,7 @@ fn keyed(limits: Vec<Limit>, keys: &[&str]) -> Resource {
 }
 
 fn limiter(stamp: Stamp, resources: impl IntoIterator<Item = Resource>) -> Limiter {
-    let mut limiter = Limiter::new(Rules::LATEST);
+    let mut limiter = Limiter::new(LogVersion::LATEST);
     for resource in resources {
         apply(&mut limiter, stamp, Command::from(resource));
     }
@@ -137,17 +115,17 @@ fn bottleneck(step: &StepEstimate) -> &str {
 #[test]
 fn a_window_counts_a_call_until_its_end_or_that_of_the_tolerance() {
     let first_request =
-        FixedWindow { amount: 5, period: span(1), anchor: Anchor::FirstRequest, max_clock_skew: Span::ZERO };
+        FixedWindow { amount: 5, period: span(1), anchor: Anchor::FirstRequest, max_clock_skew: Nanos::ZERO };
     for kind in [sliding(5, span(1), 1_000), LimitKind::FixedWindow(first_request)] {
-        let dispatch_tolerance = Span::from_millis(250);
+        let dispatch_tolerance = Nanos::from_millis(250);
         let resource = Resource { dispatch_tolerance, ..resource(NAME, vec![limit("it", kind)]) };
         let limiter = limiter(Stamp::default(), [resource]);
         for (records, takes_ms, window_ms) in
             [(1_000, 60, 1_060), (1_000, 900, 1_250), (500_000, 60, 1_060), (500_000, 900, 1_250)]
         {
-            let step = WorkStep { call_duration: Span::from_millis(takes_ms), ..calls(records) };
+            let step = WorkStep { call_duration: Nanos::from_millis(takes_ms), ..calls(records) };
             let planned = estimate(&limiter, Stamp::default(), vec![step]).duration.unwrap();
-            let expected = Span::from_millis(records / 5 * window_ms);
+            let expected = Nanos::from_millis(records / 5 * window_ms);
             assert!(
                 planned.0.abs_diff(expected.0) < expected.0 / 100,
                 "{records} of {takes_ms} ms: {planned:?}"
@@ -161,7 +139,7 @@ fn fifty_thousand_records_by_the_window() {
     // 263 windows of 190 are 49,970; the rest goes when the 264th opens.
     let step = only(window(190, span(10)), calls(50_000));
     assert_eq!((step.duration, bottleneck(&step)), (Some(span(2630)), "it"));
-    assert_eq!((step.first_call_after, step.calls), (Some(Span::ZERO), 50_000));
+    assert_eq!((step.first_call_after, step.calls), (Some(Nanos::ZERO), 50_000));
 }
 
 #[test]
@@ -181,7 +159,7 @@ fn what_is_in_use_comes_back_first() {
     apply(&mut limiter, stamp, Command::from(spent));
     let step = estimate(&limiter, stamp, vec![calls(600)]).steps.remove(0);
     assert_eq!(step.duration, Some(span(60)));
-    assert_eq!(step.first_call_after, Some(Span::from_millis(100)));
+    assert_eq!(step.first_call_after, Some(Nanos::from_millis(100)));
 }
 
 #[test]
@@ -211,7 +189,7 @@ fn what_is_left_of_a_quota_is_used_before_it_is_renewed() {
     let step = estimate(&limiter, stamp, vec![calls(74 * 270)]).steps.remove(0);
     // The last day takes 73 s, less what the bucket saves up over night: a chunk at most.
     let last = step.duration.unwrap().0 - span(269 * 86_400).0;
-    assert!((span(63)..=span(73)).contains(&Span(last)), "{}", Span(last));
+    assert!((span(63)..=span(73)).contains(&Nanos(last)), "{}", Nanos(last));
     assert_eq!(bottleneck(&step), "daily");
 }
 
@@ -225,8 +203,8 @@ fn slots_serve_as_many_at_a_time_as_there_are() {
     // In chunks.
     assert_eq!(only(slots(25), two_seconds(10_000_000)).duration, Some(span(800_000)));
     assert_eq!(
-        only(slots(25), WorkStep { call_duration: Span::ZERO, ..calls(1000) }).duration,
-        Some(Span::ZERO)
+        only(slots(25), WorkStep { call_duration: Nanos::ZERO, ..calls(1000) }).duration,
+        Some(Nanos::ZERO)
     );
 }
 
@@ -310,7 +288,7 @@ fn those_who_wait_go_first() {
     let ahead = [ahead(NAME, "crm", 60), ahead(NAME, "sync", 50), ahead("other/one", "sync", 9)];
     let step = limiter.estimate(stamp, &work(vec![calls(100)]), &ahead).unwrap().steps.remove(0);
     assert_eq!((step.waiting_ahead, step.duration), (110, Some(span(20))));
-    assert_eq!(step.first_call_after, Some(Span::from_millis(10_100)));
+    assert_eq!(step.first_call_after, Some(Nanos::from_millis(10_100)));
 }
 
 #[test]
@@ -349,7 +327,7 @@ fn what_a_vendor_holds_is_waited_out_and_comes_back_by_its_ramp() {
     apply(&mut limiter, stamp, Command::from(report));
     let estimated = estimate(&limiter, stamp, vec![step.clone(), calls(1)]).steps;
     assert_eq!(estimated[0].first_call_after, Some(span(5)));
-    assert_eq!(estimated[1].first_call_after, Some(Span::ZERO));
+    assert_eq!(estimated[1].first_call_after, Some(Nanos::ZERO));
 
     let (mut now, mut gone) = (stamp, 0);
     while gone < 40 {
@@ -382,8 +360,8 @@ fn limits_of_subjects_let_through_what_as_many_subjects_have() {
     assert_eq!(takes(minute(), 1, gets()), (span(120), "mailbox".to_owned()));
     assert_eq!(takes(minute(), 0, gets()).0, span(120));
     assert_eq!(takes(minute(), 2, gets()).0, span(60));
-    assert_eq!(takes(minute(), 3, gets()).0, Span::ZERO);
-    assert_eq!(takes(minute(), 1_000_000_000, gets()).0, Span::ZERO);
+    assert_eq!(takes(minute(), 3, gets()).0, Nanos::ZERO);
+    assert_eq!(takes(minute(), 1_000_000_000, gets()).0, Nanos::ZERO);
     // 40 calls of a second, in 4 slots of each.
     assert_eq!(takes(slots(4), 1, calls(40)), (span(10), "mailbox".to_owned()));
     assert_eq!(takes(slots(4), 5, calls(40)).0, span(2));
@@ -393,7 +371,7 @@ fn limits_of_subjects_let_through_what_as_many_subjects_have() {
     let used = super::acquire(&gets(), &Label::default(), Label::new("any").unwrap());
     apply(&mut limiter, stamp, Command::from(Acquire { cost: 6_000, ..used }));
     let estimated = estimate(&limiter, stamp, vec![gets()]);
-    assert_eq!(estimated.steps[0].first_call_after, Some(Span::ZERO));
+    assert_eq!(estimated.steps[0].first_call_after, Some(Nanos::ZERO));
     assert_eq!(estimated.duration, Some(span(120)));
 }
 
@@ -406,7 +384,7 @@ fn a_batch_that_needs_more_than_the_quota_is_impossible_and_says_so() {
     assert_eq!(bottleneck(&plan.steps[1]), "daily");
     let problem = plan.steps[1].impossible.as_deref().unwrap();
     assert!(problem.contains("at most 1000, the most that limit `daily` ever grants"), "{problem}");
-    assert_eq!(plan.steps[0].duration, Some(Span::ZERO));
+    assert_eq!(plan.steps[0].duration, Some(Nanos::ZERO));
 }
 
 #[test]
@@ -431,7 +409,7 @@ fn any_number_of_records_takes_a_bounded_time_to_plan_and_is_right() {
     near(only(window(1900, span(10)), calls(many)), 5_263_150);
     near(only(bucket(7, 190, span(1)), calls(many)), many / 190);
     near(only(sliding(1900, span(10), 10), calls(many)), 526_315 * 11);
-    let leaky = LimitKind::LeakyBucket(LeakyBucket { amount: 1, period: Span::from_millis(10) });
+    let leaky = LimitKind::LeakyBucket(LeakyBucket { amount: 1, period: Nanos::from_millis(10) });
     near(only(leaky, calls(many)), many / 100);
     near(only(slots(100), WorkStep { call_duration: span(2), ..calls(many) }), many / 50);
 }
@@ -443,7 +421,7 @@ fn what_makes_no_sense_names_its_field() {
     let limiter = limiter(stamp, [resource(NAME, vec![limit("it", bucket(1, 1, span(1))), by_consumer])]);
     let rejected = |work: Work| limiter.estimate(stamp, &work, &[]).unwrap_err();
     let field = |work: Work| match rejected(work) {
-        WorkRejection { step: 1, rejection: Rejection::Invalid(violation) } => violation.field,
+        WorkRejection { step: 1, rejection: CommandError::Invalid(violation) } => violation.field,
         other => panic!("{other:?}"),
     };
     let blue = Label::new("blue").unwrap();
@@ -451,9 +429,9 @@ fn what_makes_no_sense_names_its_field() {
     let amounts = [(Dimension::new("tokens").unwrap(), 5)].into();
     assert_eq!(field(work(vec![call(), WorkStep { amounts, ..call() }])), "amounts[\"tokens\"]");
     let nobody = Work { consumer: Label::default(), ..work(vec![call()]) };
-    let expected = |step| matches!(step, WorkRejection { step: 0, rejection: Rejection::Invalid(_) });
+    let expected = |step| matches!(step, WorkRejection { step: 0, rejection: CommandError::Invalid(_) });
     assert!(expected(rejected(nobody)));
     let elsewhere = WorkStep { resource: ResourceName::new("no/where").unwrap(), ..call() };
-    let nowhere = WorkRejection { step: 1, rejection: Rejection::ResourceNotFound };
+    let nowhere = WorkRejection { step: 1, rejection: CommandError::ResourceNotFound };
     assert_eq!(rejected(work(vec![call(), elsewhere])), nowhere);
 }

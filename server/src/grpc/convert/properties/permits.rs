@@ -11,8 +11,8 @@ use proptest::{
 };
 use tollgate_definitions::{message::outcome_to_wire, text::visible};
 use tollgate_limiter::{
-    CallOutcome, CallResult, Command, FeedbackRules, HoldBack, Label, MAX_AMOUNT, NANOS_PER_SECOND, Pause,
-    Resource, ResultBytes, Span, VendorAnswer, WallTime,
+    CallOutcome, CallResult, Command, FeedbackRules, Label, MAX_AMOUNT, NANOS_PER_SECOND, Nanos, Pause,
+    Resource, ResultBytes, VendorAnswer, WallTime,
 };
 use tollgate_proto::v1;
 use tollgate_replica::call::Call;
@@ -161,7 +161,7 @@ prop_compose! {
         received_at in any::<i64>(),
         jitter in prop_oneof![0..=1_000u64, any::<u64>()],
         vendor in select(vec!["", "hubspot", "a stranger"]),
-        longest_wait in (Pause::SHORTEST.0..=HoldBack::LONGEST.0).prop_map(Span),
+        longest_wait in (Pause::SHORTEST.0..=VendorAnswer::LONGEST_WAIT.0).prop_map(Nanos),
     ) -> FeedbackContext<'static> {
         let vendor = Label::new(vendor).expect("a label");
         let rules = FeedbackRules { vendor, longest_wait, ..FeedbackRules::default() };
@@ -176,7 +176,9 @@ fn is_bounded(
     response: Option<&v1::ReportFeedbackResponse>,
     context: &FeedbackContext<'_>,
 ) -> Result<(), TestCaseError> {
-    prop_assert!(answer.wait.is_none_or(|wait| (Pause::SHORTEST..=HoldBack::LONGEST).contains(&wait)));
+    prop_assert!(
+        answer.wait.is_none_or(|wait| (Pause::SHORTEST..=VendorAnswer::LONGEST_WAIT).contains(&wait))
+    );
     prop_assert!(
         answer.exhausted.len() <= Resource::MAX_LIMITS && answer.limits.len() <= Resource::MAX_LIMITS
     );
@@ -218,8 +220,8 @@ proptest! {
         };
         prop_assert!(acquire.cost <= MAX_AMOUNT);
         prop_assert!(acquire.amounts.len() <= AMOUNTS_MAX && acquire.amounts.values().all(|amount| *amount <= MAX_AMOUNT));
-        prop_assert!(acquire.lease.is_none_or(|lease| !lease.is_zero() && lease <= Span::from_secs(86_400)));
-        prop_assert!(wait.is_none_or(|wait| wait.max_wait <= Span::from_secs(3_600) && wait.left() <= Span::from_secs(10)));
+        prop_assert!(acquire.lease.is_none_or(|lease| !lease.is_zero() && lease <= Nanos::from_secs(86_400)));
+        prop_assert!(wait.is_none_or(|wait| wait.max_wait <= Nanos::from_secs(3_600) && wait.left() <= Nanos::from_secs(10)));
     }
 
     #[test]
@@ -244,7 +246,7 @@ proptest! {
         let Call::Command { command: Command::Renew(renew), .. } = call else {
             return Err(TestCaseError::fail("not a renewal"));
         };
-        prop_assert!(renew.lease.is_none_or(|lease| !lease.is_zero() && lease <= Span::from_secs(86_400)));
+        prop_assert!(renew.lease.is_none_or(|lease| !lease.is_zero() && lease <= Nanos::from_secs(86_400)));
     }
 
     #[test]

@@ -205,9 +205,9 @@ async fn the_code_is_found_in_the_body_where_the_vendor_puts_it() {
 
 #[tokio::test]
 async fn who_does_not_know_a_permit_asks_the_leader_and_reads_nothing_without_the_preset() {
-    let overloaded = Refusal::Overloaded { retry_after: Span::from_millis(50) };
+    let overloaded = ReplicaError::Overloaded { retry_after: Nanos::from_millis(50) };
     for (refusal, code) in
-        [(Refusal::NotLeader { leader: Some(THIS) }, None), (overloaded, Some(Code::ResourceExhausted))]
+        [(ReplicaError::NotLeader { leader: Some(THIS) }, None), (overloaded, Some(Code::ResourceExhausted))]
     {
         let (mut limiter, mut refusal) = (limiter(), Some(refusal));
         let (rig, resource) = of_acme_before(move |call| match call {

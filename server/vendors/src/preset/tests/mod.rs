@@ -6,7 +6,7 @@ mod recorded;
 use std::collections::BTreeMap;
 
 use tollgate_definitions::message::definition;
-use tollgate_limiter::{CircuitBreaker, Span};
+use tollgate_limiter::{CircuitBreaker, Nanos};
 use tollgate_proto::v1::{Limit, Resource, Scope, limit::Kind};
 
 use super::*;
@@ -130,7 +130,7 @@ fn who_has_a_second_to_call_in_has_time_to_send_it() {
             let mut resource = preset.expand(plan, &BTreeMap::new(), &[]);
             resource.name = "vendor/account".to_owned();
             let tolerance = definition(resource).unwrap().dispatch_tolerance;
-            assert!(tolerance >= Span::from_millis(200), "{}:{} {tolerance}", preset.vendor, plan.name);
+            assert!(tolerance >= Nanos::from_millis(200), "{}:{} {tolerance}", preset.vendor, plan.name);
         }
     }
 }

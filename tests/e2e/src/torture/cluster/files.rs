@@ -57,7 +57,7 @@ pub fn write_events(history: &History, path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::{Command, PermitId, Span};
+    use tollgate_limiter::{Command, Nanos, PermitId};
 
     use super::*;
     use tollgate_sim::history::{Call, Reply};
@@ -65,8 +65,8 @@ mod tests {
     #[test]
     fn what_clients_saw_is_written_line_by_line() {
         let mut history = History::new(0);
-        let op = history.invoke(Span(7), 12, Call::new(Command::GiveBack(PermitId(5))));
-        history.reply(Span(9), op, Reply::Unknown);
+        let op = history.invoke(Nanos(7), 12, Call::new(Command::GiveBack(PermitId(5))));
+        history.reply(Nanos(9), op, Reply::Unknown);
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("events.jsonl");
         write_events(&history, &path).unwrap();

@@ -7,8 +7,8 @@ use tollgate_client::{
 };
 use tollgate_definitions::message::definition;
 use tollgate_limiter::{
-    Acquire, CallOutcome, Command, CommandOutcome, Grant, Label, LimitName, PermitId, Priority, Rejection,
-    Release, Renew, Slot, Span, StoredResource, UpdateResource, Violation,
+    Acquire, CallOutcome, Command, CommandError, CommandOutcome, Grant, Label, LimitName, Nanos, PermitId,
+    Priority, Release, Renew, Slot, StoredResource, UpdateResource, Violation,
 };
 use tollgate_sim::history::{Call, ClientId, Reply};
 use tonic::Code;
@@ -43,20 +43,20 @@ impl Asker {
     /// Asks for a permit that was not asked for before, and that nobody renews or releases by itself. When it was granted
     /// before after all, then to an earlier try of this very call, whose answer was lost: to who calls, it is new.
     pub async fn acquire(&self, request: &Acquire) -> Option<Grant> {
-        self.ask(request, Span::ZERO, |grant| Grant { replayed: false, ..grant }).await
+        self.ask(request, Nanos::ZERO, |grant| Grant { replayed: false, ..grant }).await
     }
 
     /// As [`Asker::acquire`], and waits for its turn for so long.
-    pub async fn acquire_within(&self, request: &Acquire, max_wait: Span) -> Option<Grant> {
+    pub async fn acquire_within(&self, request: &Acquire, max_wait: Nanos) -> Option<Grant> {
         self.ask(request, max_wait, |grant| Grant { replayed: false, ..grant }).await
     }
 
     /// Asks again for a permit, under the request id of before.
     pub async fn acquire_again(&self, request: &Acquire) -> Option<Grant> {
-        self.ask(request, Span::ZERO, |grant| grant).await
+        self.ask(request, Nanos::ZERO, |grant| grant).await
     }
 
-    async fn ask(&self, request: &Acquire, max_wait: Span, seen: fn(Grant) -> Grant) -> Option<Grant> {
+    async fn ask(&self, request: &Acquire, max_wait: Nanos, seen: fn(Grant) -> Grant) -> Option<Grant> {
         let call = Call { max_wait, ..Call::new(Command::from(request.clone())) };
         let invoked = self.recorder.invoke(self.id, self.way, call);
         let mut asked = self
@@ -91,7 +91,7 @@ impl Asker {
     }
 
     /// Extends a lease; whether it was.
-    pub async fn renew(&self, permit: PermitId, lease: Span) -> bool {
+    pub async fn renew(&self, permit: PermitId, lease: Nanos) -> bool {
         let invoked = self.invoke(Command::Renew(Renew { permit, lease: Some(lease) }));
         let renewal = self.client.renew(wire_id(permit)).lease(duration(lease));
         let reply = match renewal.await {
@@ -156,10 +156,10 @@ impl Asker {
 
     /// The grant behind a permit. The client keeps its durations as moments on its own clock, on the safe side.
     fn grant(&self, permit: Permit, asked: &Acquire, invoked: Invoked) -> Grant {
-        let passed = Span(self.recorder.now().0 - invoked.at.0);
+        let passed = Nanos(self.recorder.now().0 - invoked.at.0);
         let on_the_wire = |left: Duration| {
             let tolerance = u64::from(CLOCK_RATE_TOLERANCE);
-            Span((span(left).0 + passed.0) / (tolerance - 1) * tolerance)
+            Nanos((span(left).0 + passed.0) / (tolerance - 1) * tolerance)
         };
         let lease = permit.held_for_another().map(on_the_wire);
         let slots = permit.slots().iter().map(|slot| Slot {
@@ -197,17 +197,19 @@ impl Asker {
                 return Reply::Unknown;
             }
             Error::Other(status) if status.code() == Code::PermissionDenied => return Reply::NotDone,
-            Error::PermitEnded { .. } => Rejection::PermitEnded,
-            Error::NotFound { reason, .. } if reason == "PERMIT_NOT_FOUND" => Rejection::PermitNotFound,
-            Error::NotFound { reason, .. } if reason == "RESOURCE_NOT_FOUND" => Rejection::ResourceNotFound,
-            Error::Conflict { reason, .. } if reason == "REQUEST_ID_REUSED" => Rejection::RequestIdReused,
-            Error::Conflict { reason, .. } if reason == "STALE_GENERATION" => {
-                Rejection::StaleGeneration { current: 0 }
+            Error::PermitEnded { .. } => CommandError::PermitEnded,
+            Error::NotFound { reason, .. } if reason == "PERMIT_NOT_FOUND" => CommandError::PermitNotFound,
+            Error::NotFound { reason, .. } if reason == "RESOURCE_NOT_FOUND" => {
+                CommandError::ResourceNotFound
             }
-            Error::Conflict { reason, .. } if reason == "RESOURCE_EXISTS" => Rejection::ResourceExists,
+            Error::Conflict { reason, .. } if reason == "REQUEST_ID_REUSED" => CommandError::RequestIdReused,
+            Error::Conflict { reason, .. } if reason == "STALE_GENERATION" => {
+                CommandError::StaleGeneration { current: 0 }
+            }
+            Error::Conflict { reason, .. } if reason == "RESOURCE_EXISTS" => CommandError::ResourceExists,
             other => {
                 self.recorder.surprise(format!("client {} is told: {other}", self.id));
-                Rejection::Invalid(Violation::new("", other.to_string()))
+                CommandError::Invalid(Violation::new("", other.to_string()))
             }
         };
         Reply::Command(Err(rejection))
@@ -246,7 +248,7 @@ fn wire_priority(priority: Priority) -> v1::Priority {
     }
 }
 
-fn duration(span: Span) -> Duration {
+fn duration(span: Nanos) -> Duration {
     Duration::from_nanos(span.0)
 }
 
@@ -254,8 +256,8 @@ fn name(text: &str) -> LimitName {
     LimitName::new(text).expect("nodes say names")
 }
 
-fn span(duration: Duration) -> Span {
-    Span(u64::try_from(duration.as_nanos()).expect("nodes say spans"))
+fn span(duration: Duration) -> Nanos {
+    Nanos(u64::try_from(duration.as_nanos()).expect("nodes say spans"))
 }
 
 /// The number behind the text that names a permit on the wire.

@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tollgate_limiter::{
-    Acquire, Alternative, CallOutcome, Grant, Label, Priority, RequestId, ResourceName, Span,
+    Acquire, Alternative, CallOutcome, Grant, Label, Nanos, Priority, RequestId, ResourceName,
 };
 use uuid::Uuid;
 
@@ -44,7 +44,7 @@ pub async fn live(asker: Asker, mut rng: StdRng, stopped: watch::Receiver<bool>)
 /// twice.
 async fn use_slot(asker: &Asker, rng: &mut StdRng) {
     let priority = [Priority::High, Priority::Medium, Priority::Low][rng.random_range(0..3)];
-    let wait = Span::from_millis(if rng.random_bool(0.5) { rng.random_range(1..3_000) } else { 0 });
+    let wait = Nanos::from_millis(if rng.random_bool(0.5) { rng.random_range(1..3_000) } else { 0 });
     let asked = Acquire { priority, ..slot(asker) };
     let Some(grant) = asker.acquire_within(&asked, wait).await else { return };
     for _ in 0..rng.random_range(0..3) {
@@ -80,7 +80,7 @@ async fn use_either(asker: &Asker, rng: &mut StdRng) {
         key: label(""),
     };
     let asked = Acquire { alternatives: vec![other], ..slot(asker) };
-    let Some(grant) = asker.acquire_within(&asked, Span::from_secs(1)).await else { return };
+    let Some(grant) = asker.acquire_within(&asked, Nanos::from_secs(1)).await else { return };
     if !grant.slots.is_empty() {
         asker.release(grant.permit, CallOutcome::Ok).await;
     }
@@ -148,6 +148,6 @@ fn label(text: &str) -> Label {
     Label::new(text).expect("a label")
 }
 
-fn duration(span: Span) -> Duration {
+fn duration(span: Nanos) -> Duration {
     Duration::from_nanos(span.0)
 }

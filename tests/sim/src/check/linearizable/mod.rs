@@ -10,7 +10,9 @@ mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::{Command, CommandOutcome, Grant, PermitId, Rejection, RequestId, ResourceName, Span};
+use tollgate_limiter::{
+    Command, CommandError, CommandOutcome, Grant, Nanos, PermitId, RequestId, ResourceName,
+};
 
 use self::search::{Effect, Interval, Search};
 use super::{
@@ -121,7 +123,7 @@ fn by_replay<'a>(operations: &[&Operation<'a>]) -> BTreeMap<&'a RequestId, BTree
 /// What an operation may have done, and when. A lost grant that nobody ever hears of explains nothing, and is left out.
 fn intervals(operation: &Operation, replayed: &BTreeMap<&RequestId, BTreeSet<PermitId>>) -> Vec<Interval> {
     let from = operation.invoked_at.0;
-    let certain = |to: Span, effect| vec![Interval { op: operation.op, from, to: Some(to.0), effect }];
+    let certain = |to: Nanos, effect| vec![Interval { op: operation.op, from, to: Some(to.0), effect }];
     let lost = |effect| Interval { op: operation.op, from, to: None, effect };
     match (&operation.call.command, operation.end) {
         (_, Some((_, Some(Reply::NotDone)))) => vec![],
@@ -138,11 +140,11 @@ fn intervals(operation: &Operation, replayed: &BTreeMap<&RequestId, BTreeSet<Per
                 effects
             }
             (Command::Release(release), Ok(_)) => certain(at, Effect::Free(release.permit.0)),
-            (Command::Release(release), Err(Rejection::PermitEnded)) => {
+            (Command::Release(release), Err(CommandError::PermitEnded)) => {
                 certain(at, Effect::IsFree(release.permit.0))
             }
             (Command::Renew(renew), Ok(_)) => certain(at, Effect::IsHeld(renew.permit.0)),
-            (Command::Renew(renew), Err(Rejection::PermitEnded)) => {
+            (Command::Renew(renew), Err(CommandError::PermitEnded)) => {
                 certain(at, Effect::IsFree(renew.permit.0))
             }
             _ => vec![],
@@ -205,9 +207,9 @@ mod tests {
     fn a_replay_of_what_has_ended_keeps_no_slot() {
         let mut story = Story::of(slots(1));
         story.seen(0, 1, acquire("a"), held(1, 0));
-        story.seen(11_000, 11_001, release(1), Err(Rejection::PermitEnded));
+        story.seen(11_000, 11_001, release(1), Err(CommandError::PermitEnded));
         let Ok(CommandOutcome::Granted(grant)) = replayed(held(1, 0)) else { unreachable!("it is one") };
-        let ended = Grant { lease: Some(Span::ZERO), ..grant };
+        let ended = Grant { lease: Some(Nanos::ZERO), ..grant };
         story.seen(12_000, 12_001, acquire("a"), Ok(CommandOutcome::Granted(ended)));
         story.passes(check);
     }

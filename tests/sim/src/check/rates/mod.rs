@@ -15,8 +15,8 @@ mod windows;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{
-    Anchor, ClusterTime, Command, Grant, Label, Limit, LimitKind, LimitName, PermitId, Resource,
-    ResourceName, Rules as LogRules, Span, Stamp,
+    Anchor, ClusterTime, Command, Grant, Label, Limit, LimitKind, LimitName, LogVersion, Nanos, PermitId,
+    Resource, ResourceName, Stamp,
 };
 
 use self::{
@@ -49,9 +49,9 @@ enum Model {
 
 /// The rules that a counter is under.
 #[derive(Clone, Copy)]
-struct Rules<'a> {
+struct Allowance<'a> {
     kind: &'a LimitKind,
-    tolerance: Span,
+    tolerance: Nanos,
 }
 
 type Counter<'a> = (&'a ResourceName, &'a LimitName, Label);
@@ -72,12 +72,12 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             let Some(value) = target.counter(limit) else { continue };
             let tolerance = match &limit.kind {
                 // A call counts until a period after its end. Whether it found room where it arrived is for `vendors` to judge.
-                LimitKind::SlidingWindow(_) if step.rules >= LogRules::CALLS_COUNT_FROM_THEIR_END => {
-                    Span::ZERO
+                LimitKind::SlidingWindow(_) if step.rules >= LogVersion::CALLS_COUNT_FROM_THEIR_END => {
+                    Nanos::ZERO
                 }
                 _ => resource.dispatch_tolerance,
             };
-            let rules = Rules { kind: &limit.kind, tolerance };
+            let rules = Allowance { kind: &limit.kind, tolerance };
             let counter = (&resource.name, &limit.name, value);
             // One that was full before a change holds no more than it did then.
             // Where calls may be late, a bucket keeps back what is refilled meanwhile.
@@ -143,7 +143,7 @@ fn follow_definitions<'a>(
         }
         let rules = |resource: &'a Resource| {
             let limit = enforced_rates(resource).find(|limit| limit.name == **name)?;
-            Some(Rules { kind: &limit.kind, tolerance: resource.dispatch_tolerance })
+            Some(Allowance { kind: &limit.kind, tolerance: resource.dispatch_tolerance })
         };
         match (rules(old), rules(new)) {
             (Some(old), Some(new)) => counted.model.change(old, new, step.rules, step.now),
@@ -157,7 +157,7 @@ fn follow_definitions<'a>(
 impl Counted<'_> {
     fn holds_what_is_reported(
         &self,
-        rules: Rules,
+        rules: Allowance,
         limit: &Limit,
         grant: &Grant,
         verdict: &mut Verdict,
@@ -178,7 +178,7 @@ impl Counted<'_> {
 }
 
 impl Model {
-    fn fresh(rules: Rules, now: Stamp) -> Model {
+    fn fresh(rules: Allowance, now: Stamp) -> Model {
         match rules.kind {
             LimitKind::TokenBucket(bucket) => Model::Bucket(Bucket::full(bucket, now.cluster)),
             LimitKind::LeakyBucket(_) => Model::Pace(Pace::default()),
@@ -192,7 +192,7 @@ impl Model {
     }
 
     /// A permit of this weight is granted. The error says what is exceeded.
-    fn grant(&mut self, rules: Rules, weight: u64, now: Stamp) -> Result<(), String> {
+    fn grant(&mut self, rules: Allowance, weight: u64, now: Stamp) -> Result<(), String> {
         match (self, rules.kind) {
             (Model::Bucket(model), LimitKind::TokenBucket(bucket)) => {
                 model.grant(bucket, weight, now.cluster)
@@ -216,13 +216,13 @@ impl Model {
     }
 
     /// A permit is granted, and its call is never sent.
-    fn leave_out(&mut self, rules: Rules, unsent_at: Option<ClusterTime>, now: Stamp) {
+    fn leave_out(&mut self, rules: Allowance, unsent_at: Option<ClusterTime>, now: Stamp) {
         if let (Model::FirstRequest(model), LimitKind::FixedWindow(window)) = (self, rules.kind) {
             model.leave_out(window, unsent_at.unwrap_or(ClusterTime(u64::MAX)), now.cluster);
         }
     }
 
-    fn change(&mut self, old: Rules, new: Rules, log_rules: LogRules, now: Stamp) {
+    fn change(&mut self, old: Allowance, new: Allowance, log_rules: LogVersion, now: Stamp) {
         match (self, old.kind, new.kind) {
             (Model::Bucket(model), LimitKind::TokenBucket(old), LimitKind::TokenBucket(new)) => {
                 model.change(old, new, now.cluster);
@@ -242,7 +242,7 @@ impl Model {
             }
             (Model::Sliding(model), LimitKind::SlidingWindow(window), _) => {
                 model.forget_closed(window, now.cluster);
-                if log_rules < LogRules::OLD_TOLERANCE_COUNTS {
+                if log_rules < LogVersion::OLD_TOLERANCE_COUNTS {
                     model.forget_tolerance(new.tolerance);
                 }
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
-use tollgate_limiter::{Anchor, ClusterTime, FixedWindow, SlidingWindow, Span, WallTime};
+use tollgate_limiter::{Anchor, ClusterTime, FixedWindow, Nanos, SlidingWindow, WallTime};
 
 /// Windows that begin with the epoch's periods or at midnight. Counts a permit in every window in which it may arrive:
 /// between the grant and the end of the tolerance, by a clock that is off by the skew at most.
@@ -17,7 +17,7 @@ impl Aligned {
     pub(super) fn grant(
         &mut self,
         window: &FixedWindow,
-        tolerance: Span,
+        tolerance: Nanos,
         weight: u64,
         wall: WallTime,
     ) -> Result<(), String> {
@@ -102,7 +102,7 @@ pub(super) struct Sliding {
 
 struct SlidingCall {
     at: ClusterTime,
-    tolerance: Span,
+    tolerance: Nanos,
     weight: u64,
 }
 
@@ -110,7 +110,7 @@ impl Sliding {
     pub(super) fn grant(
         &mut self,
         window: &SlidingWindow,
-        tolerance: Span,
+        tolerance: Nanos,
         weight: u64,
         now: ClusterTime,
     ) -> Result<(), String> {
@@ -129,8 +129,8 @@ impl Sliding {
     }
 
     /// What is on its way counts as if it had been granted under this tolerance: before
-    /// [`Rules::OLD_TOLERANCE_COUNTS`](tollgate_limiter::Rules::OLD_TOLERANCE_COUNTS).
-    pub(super) fn forget_tolerance(&mut self, tolerance: Span) {
+    /// [`LogVersion::OLD_TOLERANCE_COUNTS`](tollgate_limiter::LogVersion::OLD_TOLERANCE_COUNTS).
+    pub(super) fn forget_tolerance(&mut self, tolerance: Nanos) {
         self.granted.iter_mut().for_each(|call| call.tolerance = tolerance);
     }
 }

@@ -8,8 +8,8 @@
 use std::{cmp::Ordering, collections::BTreeMap};
 
 use tollgate_limiter::{
-    Acquire, Command, CommandOutcome, CommandResult, DenialReason, Dimension, Label, PermitId, RequestId,
-    ResourceName, Span,
+    Acquire, Command, CommandOutcome, CommandResult, DenialReason, Dimension, Label, Nanos, PermitId,
+    RequestId, ResourceName,
 };
 use tollgate_replica::members::NodeId;
 
@@ -22,7 +22,7 @@ use crate::history::{History, Operation};
 
 /// How much longer than another's grant a waiter must have stood there to be certain that it was passed: its denial may have
 /// been on its way.
-const ON_ITS_WAY: Span = Span::from_secs(2);
+const ON_ITS_WAY: Nanos = Nanos::from_secs(2);
 
 /// Requests that draw on the same counters.
 type Flow<'a> = (&'a ResourceName, &'a Label, &'a Label, &'a Label, &'a Label, Vec<&'a Dimension>);
@@ -32,9 +32,9 @@ struct Arrival<'a> {
     operation: &'a Operation<'a>,
     acquire: &'a Acquire,
     node: NodeId,
-    at: Span,
+    at: Nanos,
     /// When it began to wait, here or elsewhere, as far as that is believed.
-    began: Span,
+    began: Nanos,
     granted: Option<Place>,
 }
 
@@ -50,7 +50,7 @@ struct Place {
 pub fn check(history: &History, verdict: &mut Verdict) {
     let terms: BTreeMap<_, _> = history.log().map(|entry| (entry.index, entry.term)).collect();
     let mut places = BTreeMap::<PermitId, Place>::new();
-    let mut ageing = BTreeMap::<&ResourceName, Span>::new();
+    let mut ageing = BTreeMap::<&ResourceName, Nanos>::new();
     let mut granted_ids = BTreeMap::<&RequestId, (Place, Step)>::new();
     for step in steps(history) {
         if let Some(resource) = step.defined() {
@@ -109,7 +109,7 @@ fn flow(acquire: &Acquire) -> Flow<'_> {
 struct Turns<'a> {
     history: &'a History,
     /// By index: the entries into which a leader packs what it has taken in, each with its term.
-    packed: BTreeMap<u64, (u64, Span)>,
+    packed: BTreeMap<u64, (u64, Nanos)>,
 }
 
 impl<'a> Turns<'a> {
@@ -122,7 +122,7 @@ impl<'a> Turns<'a> {
         Turns { history, packed: packed.collect() }
     }
 
-    fn judge(&self, arrivals: &[Arrival], ageing: Span, verdict: &mut Verdict) {
+    fn judge(&self, arrivals: &[Arrival], ageing: Nanos, verdict: &mut Verdict) {
         for later in arrivals {
             let Some(place) = later.granted else { continue };
             let Some((replied_at, _)) = later.operation.answer() else { continue };
@@ -170,7 +170,7 @@ impl<'a> Turns<'a> {
     }
 
     /// Whether the request was proposed at that moment, in an entry whose application denied it.
-    fn was_on_its_way(&self, arrival: &Arrival, at: Span) -> bool {
+    fn was_on_its_way(&self, arrival: &Arrival, at: Nanos) -> bool {
         let denied = self.history.applied.iter().filter(|applied| {
             let entry = &applied.entry;
             let outcomes = || entry.commands.iter().zip(&entry.answers);
@@ -190,7 +190,7 @@ fn denies(command: &Command, answer: &CommandResult, request: &Acquire) -> bool 
 }
 
 /// Whether the waiter stood there when another was granted at `place`, whose client knew at `replied_at`.
-fn was_passed(waiter: &Arrival, place: Place, replied_at: Span) -> bool {
+fn was_passed(waiter: &Arrival, place: Place, replied_at: Nanos) -> bool {
     match (waiter.granted, waiter.operation.answer()) {
         // In one entry both are granted at once: nobody is kept waiting.
         (Some(own), _) => own.term == place.term && own.index > place.index,

@@ -13,7 +13,7 @@ use crate::model::*;
 pub(super) fn circuit_breaker() -> impl Strategy<Value = CircuitBreaker> + Clone {
     let rule = select(vec![(1, 0), (2, 0), (0, 50), (3, 60)]);
     let scope = select(vec![Scope::Resource, Scope::Key]);
-    let span = || select(vec![100, 170, 1_000]).prop_map(Span::from_millis);
+    let span = || select(vec![100, 170, 1_000]).prop_map(Nanos::from_millis);
     (scope, rule, 1u32..4, span(), span(), 0u64..4, 1u32..3, span()).prop_map(
         |(
             scope,
@@ -32,7 +32,7 @@ pub(super) fn circuit_breaker() -> impl Strategy<Value = CircuitBreaker> + Clone
                 minimum_calls,
                 window,
                 open_for,
-                max_open_for: Span(open_for.0 * (1 + times)),
+                max_open_for: Nanos(open_for.0 * (1 + times)),
                 probes,
                 probe_timeout: timeout,
             }
@@ -41,8 +41,8 @@ pub(super) fn circuit_breaker() -> impl Strategy<Value = CircuitBreaker> + Clone
 }
 
 pub(super) fn feedback_rules() -> impl Strategy<Value = FeedbackRules> + Clone {
-    let ramp = select(vec![0, 300, 5_000]).prop_map(Span::from_millis);
-    let recovery = select(vec![1_000, 20_000]).prop_map(Span::from_millis);
+    let ramp = select(vec![0, 300, 5_000]).prop_map(Nanos::from_millis);
+    let recovery = select(vec![1_000, 20_000]).prop_map(Nanos::from_millis);
     (ramp, 1u32..=100, recovery, 1u32..=100, 0u32..=100).prop_map(
         |(ramp, ramp_from_percent, pace_recovery, pace_floor_percent, trusted_percent)| FeedbackRules {
             vendor: Label::default(),
@@ -51,7 +51,7 @@ pub(super) fn feedback_rules() -> impl Strategy<Value = FeedbackRules> + Clone {
             pace_recovery,
             pace_floor_percent,
             trusted_percent,
-            longest_wait: HoldBack::LONGEST,
+            longest_wait: VendorAnswer::LONGEST_WAIT,
         },
     )
 }
@@ -67,7 +67,7 @@ pub(super) fn report() -> impl Strategy<Value = Command> + Clone {
 }
 
 pub(super) fn answer() -> impl Strategy<Value = VendorAnswer> + Clone {
-    let wait = option::weighted(0.2, select(vec![1, 7, 900, 90_000]).prop_map(Span::from_millis));
+    let wait = option::weighted(0.2, select(vec![1, 7, 900, 90_000]).prop_map(Nanos::from_millis));
     let name = || {
         let names = [
             "token_bucket-resource-cost-0",

@@ -1,7 +1,7 @@
 //! Why a call was not carried out.
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{Label, ResourceName, Rules, Span};
+use tollgate_limiter::{Label, LogVersion, Nanos, ResourceName};
 
 use super::Permission;
 use crate::members::NodeId;
@@ -70,7 +70,7 @@ const REPEAT: &str = "acquire again with the same request_id; renew or release a
 
 /// Why a call was not carried out. Typed by what the caller can do next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
-pub enum Refusal {
+pub enum ReplicaError {
     /// Nothing was done; call the leader.
     #[error("this node does not lead")]
     #[n(0)]
@@ -89,7 +89,7 @@ pub enum Refusal {
     Overloaded {
         /// When to try again.
         #[n(0)]
-        retry_after: Span,
+        retry_after: Nanos,
     },
     /// It may have been done, or may yet be.
     #[error("the outcome is not known: it may have taken effect; {REPEAT}")]
@@ -112,7 +112,7 @@ pub enum Refusal {
     NotAllUpgraded {
         /// The rules by which the call can be carried out.
         #[n(0)]
-        needed: Rules,
+        needed: LogVersion,
         /// Members that do not know them, or have not said so since they were upgraded.
         #[n(1)]
         behind: Vec<NodeId>,
@@ -153,11 +153,11 @@ pub enum Refusal {
         max: u64,
         /// When to try again, at the earliest.
         #[n(2)]
-        retry_after: Span,
+        retry_after: Nanos,
     },
 }
 
-fn advise_upgrade(needed: Rules, behind: &[NodeId]) -> String {
+fn advise_upgrade(needed: LogVersion, behind: &[NodeId]) -> String {
     let ids: Vec<_> = behind.iter().map(|id| format!("node {id}")).collect();
     match ids.is_empty() {
         // All members know the rules since a moment ago, and the log will follow them at once.
