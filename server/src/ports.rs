@@ -1,28 +1,31 @@
-//! The three ports of a node. They are bound before anything else is started, so that a port that is taken leaves nothing
-//! half-started.
+//! Serves the three ports of a node.
 
+mod bind;
 mod refusal;
 
-use std::{
-    convert::Infallible,
-    future::Future,
-    io::{self, ErrorKind},
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{convert::Infallible, future::ready, io, sync::Arc, time::Duration};
 
+use futures_util::StreamExt;
 use http::{Request, Response};
 use prometheus_client::metrics::counter::Counter;
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    sync::mpsc,
+    task::{JoinSet, yield_now},
+};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{body::Body, transport};
 use tower::Service;
 
 use self::refusal::RequireTls;
-pub use self::refusal::misdirected;
+pub use self::{
+    bind::{BindError, Ports},
+    refusal::misdirected,
+};
 use crate::{
-    accept::{self, Bounds},
-    config::Listen,
+    accept::{self, Accepted, Bounds, Connection},
+    threads::{Seat, Threads},
     tls::LiveTls,
 };
 
@@ -42,65 +45,6 @@ const WINDOW: u32 = 2 * 256 * STREAMS_PER_CONNECTION_MAX;
 
 /// Bytes of all headers of a call.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-
-/// Why a port cannot be bound.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} ({setting}): {source}; {advice} (in the file `{setting}`, or --{flag}, or {variable})", advice = advice(source))]
-pub struct BindError {
-    setting: &'static str,
-    flag: &'static str,
-    variable: &'static str,
-    address: SocketAddr,
-    source: io::Error,
-}
-
-fn advice(error: &io::Error) -> &'static str {
-    match error.kind() {
-        ErrorKind::AddrInUse => "stop the process that has this port, or choose another port",
-        ErrorKind::AddrNotAvailable => "choose an address that this machine has",
-        ErrorKind::PermissionDenied => "choose a port above 1023",
-        _ => "choose another address",
-    }
-}
-
-/// The ports, bound.
-pub struct Ports {
-    /// For clients.
-    pub client: TcpListener,
-    /// For the other nodes.
-    pub peer: TcpListener,
-    /// For metrics and health.
-    pub http: TcpListener,
-}
-
-impl Ports {
-    /// Binds all three, or says which setting to change.
-    pub async fn bind(listen: Listen) -> Result<Ports, BindError> {
-        Ok(Ports {
-            client: bind("listen.client", "listen-client", "TOLLGATE_LISTEN_CLIENT", listen.client).await?,
-            peer: bind("listen.peer", "listen-peer", "TOLLGATE_LISTEN_PEER", listen.peer).await?,
-            http: bind("listen.http", "listen-http", "TOLLGATE_LISTEN_HTTP", listen.http).await?,
-        })
-    }
-
-    /// The addresses of the ports; the system chose the port where 0 was given.
-    pub fn addresses(&self) -> io::Result<Listen> {
-        Ok(Listen {
-            client: self.client.local_addr()?,
-            peer: self.peer.local_addr()?,
-            http: self.http.local_addr()?,
-        })
-    }
-}
-
-async fn bind(
-    setting: &'static str,
-    flag: &'static str,
-    variable: &'static str,
-    address: SocketAddr,
-) -> Result<TcpListener, BindError> {
-    TcpListener::bind(address).await.map_err(|source| BindError { setting, flag, variable, address, source })
-}
 
 /// The kind of clients for which a port is, and how they are served.
 #[derive(Clone, Copy, Debug)]
@@ -136,20 +80,55 @@ impl<S> Services for S where
 {
 }
 
-/// Serves until `stop`, then until the calls that are open have ended. `refused` counts the connections that were closed
-/// because there were too many.
+/// Accepts connections, and serves each on the least busy of `threads`: until `stop`, then until the open calls have ended.
+/// `refused` counts the connections that were closed because there were too many.
 pub async fn serve(
     audience: Audience,
-    listener: TcpListener,
+    listener: std::net::TcpListener,
     tls: Option<Arc<LiveTls>>,
     services: impl Services,
+    threads: Threads,
     refused: Counter,
-    stop: impl Future<Output = ()>,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let mut servers = JoinSet::new();
+    // The bounds of the port also bound these channels.
+    let mut queues = Vec::new();
+    for runtime in threads.runtimes() {
+        let (queue, queued) = mpsc::unbounded_channel();
+        servers.spawn_on(serve_connections(queued, tls.clone(), services.clone(), stop.clone()), runtime);
+        queues.push(queue);
+    }
+    let incoming =
+        accept::incoming(TcpListener::from_std(listener)?, audience.bounds.within_files(), refused);
+    let hand_over = |accepted| {
+        let seat = threads.least_busy();
+        // A server that has ended closes the connection.
+        let _ = queues[seat.index()].send((accepted, seat));
+        ready(())
+    };
+    stop.run_until_cancelled(incoming.for_each(hand_over)).await;
+    servers.join_all().await.into_iter().try_for_each(|ended| ended.map_err(io::Error::other))
+}
+
+async fn serve_connections(
+    queued: mpsc::UnboundedReceiver<(Accepted, Seat)>,
+    tls: Option<Arc<LiveTls>>,
+    services: impl Services,
+    stop: CancellationToken,
 ) -> Result<(), transport::Error> {
-    let incoming = accept::incoming(listener, audience.bounds.within_files(), tls, refused);
+    let incoming = UnboundedReceiverStream::new(queued).then(move |(accepted, seat)| {
+        let tls = tls.clone();
+        async move {
+            // One new connection in each round of this thread's tasks: when thousands come at once, their handshakes take turns
+            // with the calls on the older ones.
+            yield_now().await;
+            Connection::open(accepted, seat, tls)
+        }
+    });
     // With HTTP/1 comes its own deadline of 30 s for the head of a request.
     transport::Server::builder()
-        // On the peers' port for clients alone that mistake it for theirs: they hear of it.
+        // The peer port needs this only to tell clients that they have the wrong port.
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
@@ -159,7 +138,7 @@ pub async fn serve(
         // connection (CVE-2023-44487): requests that wait on it would lose their places in the queue.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .serve_with_incoming_shutdown(RequireTls(services), incoming, stop)
+        .serve_with_incoming_shutdown(RequireTls(services), incoming, stop.cancelled_owned())
         .await
 }
 

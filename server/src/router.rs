@@ -8,8 +8,8 @@
 //! waited, so that it keeps its place in the queue. If the client gave no request id, the router generates one, so that
 //! such a request can always be retried.
 
-mod batch_call;
-mod retry_state;
+mod batch;
+mod routed_call;
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,9 +23,10 @@ use tollgate_replica::{
     replies::{Replies, ReplyResult},
 };
 
-pub use self::batch_call::BatchCall;
-use self::retry_state::RetryState;
-use crate::bearer::in_their_name;
+pub use self::{
+    batch::{Decided, RoutedBatch},
+    routed_call::RoutedCall,
+};
 
 /// How long after its arrival a call may still wait for a leader, or be retried on another one. A cluster without a
 /// quorum responds within this time, whatever the deadline. For a request that waits in the queue, the time starts again
@@ -69,14 +70,13 @@ impl Router {
     /// [`LEADERLESS_PATIENCE`] when no leader is known, [`ReplicaError::DeadlineExceeded`] when the time is over while a
     /// leader has the call, [`ReplicaError::OutcomeUnknown`] when the leader was lost and the call is not safe to repeat.
     pub async fn call(&self, call: Call, timeout: Duration) -> ReplyResult {
-        self.call_with_retries(RetryState::new(in_their_name(call), timeout)).await
+        self.route(&mut RoutedCall::new(0, call, Deadline::now(), timeout)).await
     }
 
     /// Sends calls to the leader in one batch, in this order. Each gets the reply that [`Router::call`] would return, within
     /// its own timeout, as soon as it is decided. Dropping the batch cancels the calls that are open.
-    pub fn call_batch(&self, calls: Vec<(Call, Duration)>) -> BatchCall {
-        let calls = calls.into_iter().map(|(call, timeout)| (in_their_name(call), timeout)).collect();
-        BatchCall::begin(self.clone(), calls)
+    pub fn call_batch(&self, calls: Vec<RoutedCall>) -> RoutedBatch {
+        RoutedBatch::send(self.clone(), calls)
     }
 
     /// Sends a call to this node's own replica, even if another node leads.
@@ -97,35 +97,29 @@ impl Router {
         let deadline = Deadline::after(timeout);
         match self.call_here(call.clone(), timeout).await {
             Err(ReplicaError::NotLeader { .. }) => {
-                self.call_with_retries(RetryState::new(call, deadline.left())).await
+                let mut routed = RoutedCall::new(0, call, Deadline::now(), deadline.left());
+                // The node asks for itself, as in `call_here`.
+                routed.token = None;
+                self.route(&mut routed).await
             }
             reply => reply,
         }
     }
 
     /// Sends the call to one leader after another, until there is a final reply.
-    async fn call_with_retries(&self, mut retry: RetryState) -> ReplyResult {
+    async fn route(&self, call: &mut RoutedCall) -> ReplyResult {
         loop {
-            let Some(leader) = self.leader(retry.leader_hint, retry.retry_deadline).await else {
-                return Err(retry.refusal_without_leader);
+            if call.is_retry && call.retry_deadline().bound(tokio::time::sleep(RETRY_PAUSE)).await.is_none() {
+                return Err(call.error_without_leader());
+            }
+            let Some(leader) = self.leader(call.leader_hint, call.retry_deadline()).await else {
+                return Err(call.error_without_leader());
             };
-            retry.begin_attempt();
-            let replies = self.send(leader, vec![retry.call.clone()]);
-            let reply = in_time(retry.deadline, replies.only()).await;
-            if let Some(reply) = retry.final_reply(reply, leader, self.this) {
+            let replies = self.send(leader, vec![call.attempt(Deadline::now())]);
+            let reply = in_time(call.deadline(), replies.only()).await;
+            if let Some(reply) = call.final_reply(reply, leader, self.this) {
                 return reply;
             }
-            if retry.retry_deadline.bound(tokio::time::sleep(RETRY_PAUSE)).await.is_none() {
-                return Err(retry.refusal_without_leader);
-            }
-        }
-    }
-
-    /// Retries a call after an attempt without a final reply.
-    async fn retry_after_pause(&self, retry: RetryState) -> ReplyResult {
-        match retry.retry_deadline.bound(tokio::time::sleep(RETRY_PAUSE)).await {
-            Some(()) => self.call_with_retries(retry).await,
-            None => Err(retry.refusal_without_leader),
         }
     }
 

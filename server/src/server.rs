@@ -5,12 +5,11 @@
 //! no more calls are sent to it; then it transfers leadership to another node; then the open calls get their responses; and
 //! only then does the replica stop.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::TcpListener, sync::Arc, time::Duration};
 
 use axum::extract::Request;
 use prometheus_client::registry::Registry;
 use tokio::{
-    net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::{Semaphore, mpsc, watch},
     task::JoinError,
@@ -39,6 +38,7 @@ use crate::{
     port_labels::PortLabels,
     ports::{self, Audience, BindError, CLIENTS, PEERS, Ports, Services, WATCHERS, misdirected},
     router::Router,
+    threads::{ThreadPool, Threads},
     tls::{LiveTls, PortTls, TlsError, TlsMetrics, material::Callers},
     traces::{Collector, Traces},
     transport::{Transport, handshake::Expelled},
@@ -106,6 +106,7 @@ pub struct Server {
     peer_port: Port,
     _http_port: Port,
     _tls_tasks: Vec<AbortOnDropHandle<()>>,
+    _pool: ThreadPool,
 }
 
 /// The TLS of each port, and the tasks that keep it up to date.
@@ -150,7 +151,7 @@ impl Server {
     /// be read.
     pub async fn start(config: Config) -> Result<Server, ServerError> {
         let presets = load_presets(&config)?;
-        let ports = Ports::bind(config.listen).await?;
+        let ports = Ports::bind(config.listen)?;
         let addresses = ports.addresses()?;
         let mut registry = Registry::default();
         let metrics = Metrics::new(&mut registry);
@@ -167,6 +168,8 @@ impl Server {
         };
         let data_dir = DataDir::open(&config.data_dir, &config.cluster, config.id)?;
 
+        let pool = ThreadPool::start(config.connection_threads)?;
+        let threads = pool.threads();
         let versions = Versions::default();
         let (replica, inbox) = replica_handle();
         metrics::register_gauges(&mut registry, replica.clone());
@@ -175,7 +178,7 @@ impl Server {
         let own_address = this.map_or_else(|| addresses.peer.to_string(), |this| this.peer_address.clone());
         let identity = data_dir.identity().clone();
         let election_timeout = config.election_timeout.0;
-        let (transport, peer_service) = Transport::start(
+        let transport = Transport::start(
             identity,
             &own_address,
             election_timeout,
@@ -209,12 +212,15 @@ impl Server {
         };
         let metrics = &node.metrics;
         let client_port =
-            Port::serve(CLIENTS, ports.client, tls.client, http::services(node.clone()), metrics);
+            Port::serve(CLIENTS, ports.client, tls.client, http::services(node.clone()), threads, metrics);
         let for_nodes = async |request: Request| misdirected("this port is for the other nodes", &request);
-        let peers = Routes::from(Routes::new(peer_service).into_axum_router().fallback(for_nodes));
-        let peer_port = Port::serve(PEERS, ports.peer, tls.peer, peers, metrics);
+        let peers = Routes::from(
+            Routes::new(transport.service(threads.clone())).into_axum_router().fallback(for_nodes),
+        );
+        // Raft's messages stay on the replica's thread, where no client can delay them.
+        let peer_port = Port::serve(PEERS, ports.peer, tls.peer, peers, &Threads::current(), metrics);
         let watched = monitoring::routes(node.clone(), Arc::new(registry));
-        let http_port = Port::serve(WATCHERS, ports.http, tls.http, Routes::from(watched), metrics);
+        let http_port = Port::serve(WATCHERS, ports.http, tls.http, Routes::from(watched), threads, metrics);
         for open in openness::open_ports(&config, addresses) {
             warn!("{open}");
         }
@@ -225,6 +231,7 @@ impl Server {
             client = %addresses.client,
             peer = %addresses.peer,
             http = %addresses.http,
+            connection_threads = config.connection_threads,
             "serving"
         );
         Ok(Server {
@@ -238,6 +245,7 @@ impl Server {
             peer_port,
             _http_port: http_port,
             _tls_tasks: tls.tasks,
+            _pool: pool,
         })
     }
 
@@ -309,12 +317,13 @@ impl Port {
         listener: TcpListener,
         tls: Option<Arc<LiveTls>>,
         services: impl Services,
+        threads: &Threads,
         metrics: &Metrics,
     ) -> Port {
         let stop = CancellationToken::new();
         let refused = metrics.connections_refused.get_or_create(&PortLabels { port: audience.name }).clone();
-        let served = ports::serve(audience, listener, tls, services, refused, stop.clone().cancelled_owned());
-        let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        let served = ports::serve(audience, listener, tls, services, threads.clone(), refused, stop.clone());
+        let task = AbortOnDropHandle::new(threads.first().spawn(async move {
             if let Err(error) = served.await {
                 warn!(%error, "the port for {} is not served any more", audience.name);
             }

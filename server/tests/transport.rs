@@ -21,6 +21,7 @@ use tollgate_replica::{
 };
 use tollgate_server::{
     router::Forward,
+    threads::Threads,
     transport::{Transport, handshake::Expelled},
     version::Versions,
 };
@@ -62,13 +63,15 @@ impl Node {
         let (expel, expelled) = mpsc::channel(1);
         let identity = Identity { cluster: cluster.to_owned(), node: id, incarnation };
         let versions = Versions::default();
-        let (transport, service) =
+        let transport =
             Transport::start(identity, &own, ELECTION_TIMEOUT, handle.clone(), versions.clone(), None, expel);
         let stop = CancellationToken::new();
-        let serving = Server::builder().add_service(service).serve_with_incoming_shutdown(
-            TcpIncoming::from(listener).with_nodelay(Some(true)),
-            stop.clone().cancelled_owned(),
-        );
+        let serving = Server::builder()
+            .add_service(transport.service(Threads::current()))
+            .serve_with_incoming_shutdown(
+                TcpIncoming::from(listener).with_nodelay(Some(true)),
+                stop.clone().cancelled_owned(),
+            );
         let server = AbortOnDropHandle::new(tokio::spawn(async { serving.await.expect("a port to serve") }));
         Node { id, address, handle, inbox, transport, versions, expelled, stop, _server: server }
     }
@@ -199,9 +202,9 @@ async fn a_message_in_the_name_of_another_is_dropped() {
 async fn calls_are_answered_by_the_other_node() {
     let (one, mut two) = pair().await;
     let answer = tokio::spawn(async move {
-        while let Some(pending) = two.inbox.calls.recv().await {
+        while let Some((call, pending)) = two.inbox.calls.recv().await {
             let view = ClusterView { term: 9, ..ClusterView::default() };
-            let answer = match pending.call {
+            let answer = match call {
                 Call::Query(Query::Cluster) => Ok(Reply::Cluster(Box::new(view))),
                 _ => Err(ReplicaError::StorageFull),
             };
@@ -229,8 +232,8 @@ async fn a_call_that_nobody_waits_for_is_cancelled_at_the_other_node() {
     let call = forward(&one, 2, Call::RemoveMember(3));
     let pending = in_time(async {
         loop {
-            let pending = two.inbox.calls.recv().await.unwrap();
-            if pending.call == Call::RemoveMember(3) {
+            let (call, pending) = two.inbox.calls.recv().await.unwrap();
+            if call == Call::RemoveMember(3) {
                 return pending;
             }
         }
@@ -308,8 +311,8 @@ async fn the_leader_records_the_data_directories_it_meets() {
     one.knows([one.member(None), two.member(None)]);
     let mut recorded = Vec::new();
     while !(recorded.contains(&(1, 11)) && recorded.contains(&(2, 22))) {
-        let pending = in_time(one.inbox.calls.recv()).await.unwrap();
-        if let Call::RegisterIncarnation { id, incarnation } = pending.call {
+        let (call, pending) = in_time(one.inbox.calls.recv()).await.unwrap();
+        if let Call::RegisterIncarnation { id, incarnation } = call {
             recorded.push((id, incarnation));
         }
         let undelivered = pending.caller.send(Ok(Reply::Changed(Ok(MemberChange::Registered))));

@@ -48,15 +48,25 @@ pub struct Deadline(tokio::time::Instant);
 const DEADLINE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 impl Deadline {
-    /// The deadline after this timeout, of at most a day.
-    pub fn after(timeout: Duration) -> Deadline {
-        Deadline(tokio::time::Instant::now() + timeout.min(DEADLINE_MAX))
+    /// The present moment.
+    pub fn now() -> Deadline {
+        Deadline(tokio::time::Instant::now())
     }
 
-    /// The deadline after each of these timeouts, with one reading of the clock.
-    pub fn after_each(timeouts: impl Iterator<Item = Duration>) -> impl Iterator<Item = Deadline> {
-        let now = tokio::time::Instant::now();
-        timeouts.map(move |timeout| Deadline(now + timeout.min(DEADLINE_MAX)))
+    /// The deadline after this timeout, of at most a day.
+    pub fn after(timeout: Duration) -> Deadline {
+        Deadline::now().plus(timeout)
+    }
+
+    /// The deadline so much later, by at most a day.
+    #[must_use]
+    pub fn plus(self, timeout: Duration) -> Deadline {
+        Deadline(self.0 + timeout.min(DEADLINE_MAX))
+    }
+
+    /// The time from an earlier moment to this one.
+    pub fn since(self, earlier: Deadline) -> Duration {
+        self.0.saturating_duration_since(earlier.0)
     }
 
     /// What is left; zero once it has passed.

@@ -10,14 +10,11 @@ use std::{
 };
 
 use raft::eraftpb::Message;
-use tokio::{
-    runtime::Handle,
-    sync::{mpsc, watch},
-};
-use tollgate_limiter::{Command, LogVersion, Nanos, PermitId, Tokens, WallTime};
+use tokio::sync::{mpsc, watch};
+use tollgate_limiter::{LogVersion, Nanos, PermitId, Tokens, WallTime};
 
 use super::{
-    call::{Call, CallNumber, PendingCall, ReplicaError},
+    call::{Call, CallNumber, OpenCall, ReplicaError},
     fair_semaphore::FairSemaphore,
     members::{Members, NodeId},
     replica::Figures,
@@ -111,18 +108,27 @@ pub struct ReplicaHandle {
 
 /// Sends calls to the replica, and cancels them.
 struct CallSender {
-    calls: mpsc::Sender<PendingCall<ReplySender>>,
+    calls: mpsc::Sender<(Call, OpenCall<ReplySender>)>,
     numbers: AtomicU64,
-    cancelled: mpsc::UnboundedSender<CallNumber>,
+    abandoned: mpsc::UnboundedSender<Abandoned>,
     places: Arc<FairSemaphore>,
+}
+
+/// What a client that has gone leaves behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Abandoned {
+    /// A request that may wait in the queue.
+    Call(CallNumber),
+    /// A permit that reached nobody.
+    Permit(PermitId),
 }
 
 /// The driver's side of a [`ReplicaHandle`].
 pub struct ReplicaInbox {
     /// Calls, with where their replies go.
-    pub calls: mpsc::Receiver<PendingCall<ReplySender>>,
-    /// Calls that may wait in the queue, and whose caller has gone. The channel needs no bound: no call is cancelled twice.
-    pub cancelled: mpsc::UnboundedReceiver<CallNumber>,
+    pub calls: mpsc::Receiver<(Call, OpenCall<ReplySender>)>,
+    /// Nothing that frees capacity may be dropped, so this channel has no bound. Each open call causes at most two items.
+    pub abandoned: mpsc::UnboundedReceiver<Abandoned>,
     /// Messages and reports from the transport.
     pub peer_events: mpsc::Receiver<PeerEvent>,
     /// Where the driver publishes the status.
@@ -134,21 +140,21 @@ pub struct ReplicaInbox {
 /// A new handle, and the inbox from which the driver serves it.
 pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
     let (calls, calls_in) = mpsc::channel(CALLS_QUEUED_MAX);
-    let (cancelled, cancelled_in) = mpsc::unbounded_channel();
+    let (abandoned, abandoned_in) = mpsc::unbounded_channel();
     let (peer_events, peer_events_in) = mpsc::channel(PEER_EVENTS_QUEUED_MAX);
     let (status_out, status) = watch::channel(Status::default());
     let (readers, readers_in) = mpsc::channel(READERS_QUEUED_MAX);
     let sender = Arc::new(CallSender {
         calls,
         numbers: AtomicU64::new(0),
-        cancelled,
+        abandoned,
         places: FairSemaphore::new(CALLS_OPEN_MAX),
     });
     (
         ReplicaHandle { sender, peer_events, status, readers },
         ReplicaInbox {
             calls: calls_in,
-            cancelled: cancelled_in,
+            abandoned: abandoned_in,
             peer_events: peer_events_in,
             status: status_out,
             readers: readers_in,
@@ -187,7 +193,7 @@ impl ReplicaHandle {
                     }
                 },
             };
-            slot.send(PendingCall { number, call, caller });
+            slot.send((call, OpenCall::new(number, caller)));
         }
         replies
     }
@@ -195,6 +201,11 @@ impl ReplicaHandle {
     /// Queues one call at once, as [`ReplicaHandle::ask`] does; the future waits for the reply.
     pub fn call(&self, call: Call) -> impl Future<Output = ReplyResult> + Send + use<> {
         self.ask(vec![call]).only()
+    }
+
+    /// Gives back a permit that reached nobody. Unlike a call, this is never refused as overload.
+    pub fn give_back(&self, permit: PermitId) {
+        self.sender.give_back(permit);
     }
 
     /// Passes a peer event to the replica. Drops it when the queue is full: raft sends its messages again.
@@ -225,147 +236,13 @@ impl ReplicaHandle {
 impl Respondent for CallSender {
     fn cancel(&self, number: CallNumber) {
         // This fails only once the replica has ended.
-        let _ = self.cancelled.send(number);
+        let _ = self.abandoned.send(Abandoned::Call(number));
     }
 
     fn give_back(&self, permit: PermitId) {
-        let call = Call::from(Command::GiveBack(permit));
-        // Nobody waits for the reply, nor cancels the call.
-        send_eventually(
-            &self.calls,
-            PendingCall { number: CallNumber::MAX, call, caller: ReplySender::nobody() },
-        );
-    }
-}
-
-/// Queues something that frees capacity, and so must not be dropped: now, or as soon as the queue has room, ahead of new calls. Each open
-/// call causes at most one such item, which bounds them.
-pub fn send_eventually<T: Send + 'static>(queue: &mpsc::Sender<T>, item: T) {
-    // Without a runtime or a receiver, the node or the connection is ending.
-    if let Err(mpsc::error::TrySendError::Full(item)) = queue.try_send(item)
-        && let Ok(runtime) = Handle::try_current()
-    {
-        let queue = queue.clone();
-        runtime.spawn(async move { queue.send(item).await.is_ok() });
+        let _ = self.abandoned.send(Abandoned::Permit(permit));
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::StreamExt;
-    use tollgate_limiter::TokenId;
-
-    use super::*;
-    use crate::call::{Query, Wait};
-
-    #[tokio::test(start_paused = true)]
-    async fn a_full_queue_drops_messages_but_delays_reports() {
-        let (handle, mut inbox) = replica_handle();
-        while handle.deliver(PeerEvent::Unreachable(2)) {}
-        let report = tokio::spawn(async move {
-            handle.report(PeerEvent::SnapshotSent { to: 2, delivered: false }).await;
-        });
-        let mut last = None;
-        while let Some(event) = inbox.peer_events.recv().await {
-            last = Some(event);
-        }
-        assert!(matches!(last, Some(PeerEvent::SnapshotSent { to: 2, delivered: false })), "{last:?}");
-        report.await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn a_permit_is_given_back_though_the_queue_is_full() {
-        let (handle, mut inbox) = replica_handle();
-        let replies = handle.ask(vec![Call::Query(Query::Cluster); CALLS_QUEUED_MAX]);
-        handle.sender.give_back(PermitId(7));
-        drop((handle, replies));
-        let mut last = None;
-        while let Some(pending) = inbox.calls.recv().await {
-            last = Some(pending.call);
-        }
-        assert_eq!(last, Some(Command::GiveBack(PermitId(7)).into()));
-    }
-
-    #[tokio::test]
-    async fn who_floods_the_leader_keeps_nobody_out() {
-        let (handle, mut inbox) = replica_handle();
-        let of = |token| {
-            let call = Call::OfToken { token: TokenId(token), call: Box::new(Call::Query(Query::Cluster)) };
-            handle.ask(vec![call; 1_024])
-        };
-        let flood: Vec<_> = (0..CALLS_OPEN_MAX / 1_024).map(|_| of(1)).collect();
-        assert_eq!(inbox.calls.len(), CALLS_OPEN_MAX / 2);
-        let _other = of(2);
-        assert_eq!(inbox.calls.len(), CALLS_OPEN_MAX / 2 + 1_024);
-        // Places are free once their calls have a reply.
-        while let Ok(pending) = inbox.calls.try_recv() {
-            let _ = pending.caller.send(Err(ReplicaError::NoLeader));
-        }
-        drop(flood);
-        let _again = of(1);
-        assert_eq!(inbox.calls.len(), 1_024);
-    }
-
-    #[tokio::test]
-    async fn who_floods_the_leader_with_calls_that_wait_keeps_nobody_out() {
-        let (handle, inbox) = replica_handle();
-        let of = |token| {
-            let wait = Some(Wait { max_wait: Nanos::from_secs(30), waited_for: Nanos::ZERO });
-            let call = Call::Command { command: Command::GiveBack(PermitId(1)), attempt: 1, wait };
-            handle.ask(vec![Call::OfToken { token: TokenId(token), call: Box::new(call) }; 1_024])
-        };
-        let _flood: Vec<_> = (0..CALLS_QUEUED_MAX / 1_024).map(|_| of(1)).collect();
-        let flooded = inbox.calls.len();
-        let _other = of(2);
-        assert_eq!((flooded, inbox.calls.len()), (CALLS_OPEN_MAX / 2, CALLS_OPEN_MAX / 2 + 1_024));
-    }
-
-    #[tokio::test]
-    async fn who_floods_through_another_node_has_nobody_refused_who_calls_there() {
-        let (handle, mut inbox) = replica_handle();
-        let of = |token| Call::OfToken { token: TokenId(token), call: Box::new(Call::Query(Query::Cluster)) };
-        let mut arrived = || std::iter::from_fn(|| inbox.calls.try_recv().ok()).collect::<Vec<_>>();
-        let replies: Vec<_> = (0..CALLS_OPEN_MAX / 2).map(|_| handle.ask(vec![of(1)])).collect();
-        let flood = arrived();
-        assert_eq!(flood.len(), replies.len());
-        let forwarded = handle.ask(vec![of(1), of(2), of(1), Call::Query(Query::Cluster)]);
-        let arrived = arrived();
-        let tokens: Vec<_> = arrived.iter().map(|pending| pending.call.token()).collect();
-        assert_eq!(tokens, [Some(TokenId(2)), None]);
-        drop(arrived);
-        let replies: Vec<_> = forwarded.collect().await;
-        let overloaded = Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER });
-        let refused = replies.iter().flatten().filter(|(_, reply)| *reply == overloaded);
-        assert_eq!(refused.map(|(place, _)| *place).collect::<Vec<_>>(), [0, 2]);
-    }
-
-    #[tokio::test]
-    async fn a_waiting_call_whose_caller_goes_is_cancelled_once() {
-        let (handle, mut inbox) = replica_handle();
-        // A call that may not wait is not cancelled: its reply finds no receiver.
-        let decided = tokio::spawn({
-            let handle = handle.clone();
-            async move { handle.call(Call::Query(Query::Cluster)).await }
-        });
-        let pending = inbox.calls.recv().await.unwrap();
-        decided.abort();
-        assert!(decided.await.unwrap_err().is_cancelled());
-        assert!(pending.caller.is_closed());
-
-        let wait = Some(Wait { max_wait: Nanos::from_secs(1), waited_for: Nanos::ZERO });
-        let waiting = |handle: ReplicaHandle| async move {
-            let command = Command::GiveBack(PermitId(1));
-            handle.call(Call::Command { command, attempt: 0, wait }).await
-        };
-        let replied = tokio::spawn(waiting(handle.clone()));
-        let pending = inbox.calls.recv().await.unwrap();
-        assert!(pending.caller.send(Err(ReplicaError::NoLeader)).is_none());
-        assert_eq!(replied.await.unwrap(), Err(ReplicaError::NoLeader));
-        let dropped = tokio::spawn(waiting(handle));
-        let pending = inbox.calls.recv().await.unwrap();
-        dropped.abort();
-        assert!(dropped.await.unwrap_err().is_cancelled());
-        assert_eq!(inbox.cancelled.recv().await, Some(pending.number));
-        assert!(inbox.cancelled.try_recv().is_err());
-    }
-}
+mod tests;

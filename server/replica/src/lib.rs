@@ -50,3 +50,4 @@ pub mod replies;
 pub mod series;
 pub mod slog_drain;
 pub mod storage;
+pub mod wake;

@@ -4,6 +4,8 @@
 //! Every call ends in exactly one way: its caller takes the reply, or stops waiting for it. In the second case the call is
 //! cancelled at its [`Respondent`], and a permit that was granted all the same is given back.
 
+mod delivery;
+
 use std::{
     fmt,
     ops::Range,
@@ -14,8 +16,10 @@ use std::{
 
 use futures_util::{Stream, future::AbortHandle};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tollgate_limiter::{PermitId, seeded_bug};
 
+pub use self::delivery::Delivery;
 use super::{
     call::{CallNumber, ReplicaError, Reply},
     fair_semaphore::FairPlace,
@@ -39,7 +43,7 @@ pub trait Respondent: Send + Sync {
 /// Where the reply to one call goes. If it is dropped without a reply, the caller receives [`ReplicaError::OutcomeUnknown`].
 #[derive(Debug)]
 pub struct ReplySender {
-    // None: nobody waits for the reply.
+    // `None` once the reply is sent.
     shared: Option<Arc<Shared>>,
     index: usize,
     // Taken until the call has its reply.
@@ -69,6 +73,8 @@ struct Shared {
     respondent: Arc<dyn Respondent>,
     // The number of the first call; those of the others follow.
     number: CallNumber,
+    /// Where the caller waits.
+    runtime: Option<Handle>,
     state: Mutex<State>,
 }
 
@@ -101,7 +107,12 @@ pub fn replies(
     let calls: Vec<_> = notifies.map(|notifies| CallState::Open { notifies }).collect();
     let open = calls.len();
     let state = State { calls, open, replies: Vec::new(), waker: None };
-    let shared = Arc::new(Shared { respondent, number, state: Mutex::new(state) });
+    let shared = Arc::new(Shared {
+        respondent,
+        number,
+        runtime: Handle::try_current().ok(),
+        state: Mutex::new(state),
+    });
     let replies = Replies { shared: shared.clone() };
     (replies, ReplySenders { shared, indexes: 0..open })
 }
@@ -116,11 +127,6 @@ impl Iterator for ReplySenders {
 }
 
 impl ReplySender {
-    /// The caller of a call for whose reply nobody waits.
-    pub fn nobody() -> ReplySender {
-        ReplySender { shared: None, index: 0, place: None }
-    }
-
     /// The same, whose call takes a place until it has its reply.
     #[must_use]
     pub fn in_place(self, place: FairPlace) -> ReplySender {
@@ -260,6 +266,7 @@ impl Shared {
         let Some(call) = state.calls.get_mut(index) else { return false };
         if let CallState::TriedAgain(again) = call {
             again.abort();
+            *call = CallState::Ended;
             return true;
         }
         let notifies = matches!(call, CallState::Open { notifies: true });

@@ -51,8 +51,8 @@ enum Command {
     Completions(completions::Args),
 }
 
-/// Runs the command that the process' arguments name, on a current-thread runtime: one node's work fits one core, and moving
-/// it between threads costs more than it gains.
+/// Runs the command that the process' arguments name, on a single-threaded runtime. In a node this thread runs the replica
+/// ([`crate::threads`]).
 pub fn main() -> ExitCode {
     let cli = arguments::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

@@ -16,7 +16,7 @@ use tollgate_replica::{
 
 use super::{Config, Listen, Log, Pause, Settings, Size, log_filter::log_filter};
 use crate::{
-    address,
+    address, threads,
     tls::{ClientCertificates, PortTls, TlsSettings},
     traces::{TracesSettings, settings},
 };
@@ -58,6 +58,7 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
         let range = format_args!("must be from {ELECTION_TIMEOUT_MIN} to {ELECTION_TIMEOUT_MAX}");
         faults.add("cluster.election_timeout", range);
     }
+    let connection_threads = connection_threads(settings.connection_threads, &mut faults);
     let snapshot_log = settings.snapshot_log.unwrap_or(SNAPSHOT_LOG);
     if snapshot_log < SNAPSHOT_LOG_MIN {
         faults.add("storage.snapshot_log", format_args!("must be at least {SNAPSHOT_LOG_MIN}"));
@@ -91,6 +92,7 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
         disk_reserve,
         presets,
         huge_pages: settings.huge_pages.unwrap_or(true),
+        connection_threads,
         traces,
         log,
     })
@@ -111,6 +113,15 @@ fn node_id(id: Option<NodeId>, faults: &mut Faults) -> NodeId {
         Some(_) => {}
     }
     id.unwrap_or(0)
+}
+
+fn connection_threads(count: Option<u64>, faults: &mut Faults) -> usize {
+    let Some(count) = count else { return threads::default_count() };
+    let valid = usize::try_from(count).ok().filter(|count| (1..=threads::COUNT_MAX).contains(count));
+    valid.unwrap_or_else(|| {
+        faults.add("node.connection_threads", format!("must be 1 to {}, not {count}", threads::COUNT_MAX));
+        1
+    })
 }
 
 fn data_dir(dir: Option<PathBuf>, faults: &mut Faults) -> PathBuf {

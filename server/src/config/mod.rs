@@ -59,6 +59,8 @@ pub struct Config {
     pub presets: Vec<PathBuf>,
     /// Whether memory may be in huge pages.
     pub huge_pages: bool,
+    /// How many threads serve connections: 1 or more.
+    pub connection_threads: usize,
     /// Where traces go, if anywhere.
     pub traces: Option<TracesSettings>,
     /// What is logged, and how.

@@ -114,6 +114,11 @@ pub struct Settings {
           value_name = "BOOL")]
     pub huge_pages: Option<bool>,
 
+    /// How many threads serve connections, 1 to 256. One more thread runs Raft and the limiter [default: the cores that this
+    /// process may use, less one].
+    #[arg(long, env = "TOLLGATE_CONNECTION_THREADS", value_name = "N")]
+    pub connection_threads: Option<u64>,
+
     /// Where a collector takes traces, by OTLP over HTTP, such as http://127.0.0.1:4318 [default: nowhere].
     #[arg(long, env = "TOLLGATE_TRACES_ENDPOINT", value_name = "URL")]
     pub traces_endpoint: Option<String>,
@@ -167,6 +172,7 @@ impl Settings {
             disk_reserve: self.disk_reserve.or(below.disk_reserve),
             presets: if self.presets.is_empty() { below.presets } else { self.presets },
             huge_pages: self.huge_pages.or(below.huge_pages),
+            connection_threads: self.connection_threads.or(below.connection_threads),
             traces_endpoint: self.traces_endpoint.or(below.traces_endpoint),
             traces_headers: self.traces_headers.or(below.traces_headers),
             traces_headers_file: self.traces_headers_file.or(below.traces_headers_file),

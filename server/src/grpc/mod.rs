@@ -11,12 +11,12 @@ mod feedback;
 mod health;
 mod history;
 mod nearest;
-mod open_calls;
 mod permit;
 mod plan;
 mod resource;
 mod response_memory_limit;
 mod stream;
+mod stream_calls;
 mod token;
 mod work_report;
 

@@ -6,13 +6,13 @@ use futures_util::StreamExt;
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 use tollgate_definitions::message::Invalid;
-use tollgate_limiter::{CallTarget, Nanos};
+use tollgate_limiter::{Acquire, CallTarget, Command};
 use tollgate_proto::v1::{
     self, acquire_permit_response, permit_service_server::PermitService, stream_answer::Answer,
 };
 use tollgate_replica::{
-    call::ReplicaError,
-    clock::{self, Deadline},
+    call::{Call, ReplicaError},
+    clock::Deadline,
     replies::ReplyResult,
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -20,20 +20,20 @@ use tracing::info;
 
 use super::{
     answer::{answer, previous_attempts, queue_wait_max, timeout, timeout_waiting},
-    batch::{Batch, BatchAnswer, ParsedCall},
+    batch::{Batch, BatchAnswer},
     connection_wait_limit::ConnectionWaitLimit,
     convert::{
         acquire::{self, Reader},
-        coalesce,
-        decision::{self, RequestContext},
-        permit,
+        coalesce, decision, permit,
     },
     feedback,
     nearest::naming_nearest,
     stream::{self, Answers},
     work_report,
 };
-use crate::{accept::OtherSide, bearer, node::Node, status::Failure, traces::TracedCalls};
+use crate::{
+    accept::OtherSide, bearer, node::Node, router::RoutedCall, status::Failure, traces::TracedCalls,
+};
 
 /// Requests in a batch, and calls in a message of a stream.
 pub const CALLS_MAX: usize = 1_000;
@@ -177,37 +177,39 @@ async fn acquire(
     sent_before: u32,
     timeout: Duration,
 ) -> Result<v1::AcquirePermitResponse, Failure> {
-    let arrived = clock::monotonic();
-    let (context, mut call) = acquire::call(request, queue_wait_max(timeout))?;
+    let arrived = Deadline::now();
+    let mut call = acquire::call(request, queue_wait_max(timeout))?;
     call.was_sent_before(sent_before);
-    let may_wait = call.wait().is_some();
-    let decision = node.router.call(call, timeout);
-    let reply = match may_wait {
-        false => decision.await,
+    let Call::Command { command: Command::Acquire(acquire), wait, .. } = &call else {
+        return Err(Failure::mismatch(&call));
+    };
+    let decision = node.router.call(call.clone(), timeout);
+    let reply = match wait {
+        None => decision.await,
         // A request that waits in the queue does not delay the shutdown of the node.
-        true => {
+        Some(_) => {
             let reply = node.stopping.run_until_cancelled(decision).await;
-            reply.unwrap_or_else(|| Err(context.refusal_on_shutdown()))
+            reply.unwrap_or_else(|| Err(decision::error_on_shutdown(&call)))
         }
     };
-    let decision = acquired(node, &context, reply, Nanos(clock::monotonic().0.saturating_sub(arrived.0)));
-    naming_nearest(node, context.resource(), timeout, decision).await
+    let decision = acquired(node, acquire, reply, Deadline::now().since(arrived));
+    naming_nearest(node, acquire.resource.as_str(), timeout, decision).await
 }
 
 /// The response with the decision on a request, which was made `after` its arrival.
 pub(super) fn acquired(
     node: &Node,
-    context: &RequestContext,
+    request: &Acquire,
     reply: ReplyResult,
-    after: Nanos,
+    after: Duration,
 ) -> Result<v1::AcquirePermitResponse, Failure> {
-    node.metrics.acquire_seconds.observe(after.as_nanos() as f64 / 1e9);
+    node.metrics.acquire_seconds.observe(after.as_secs_f64());
     if decision::is_over_quota(&reply)
         && let Some(bearer) = bearer::current()
     {
         node.metrics.token_quota_exceeded.count(&bearer);
     }
-    decision::acquired(context, reply).map_err(|failure| failure.naming(context.resource()))
+    decision::acquired(request, reply).map_err(|failure| failure.naming(request.resource.as_str()))
 }
 
 /// Has the leader decide a batch of requests. They are sent in their order, and may wait in the queue at the same time.
@@ -221,14 +223,17 @@ async fn acquire_all(
     check_count("requests", requests.len())?;
     let mut decisions: Vec<_> = iter::repeat_with(|| None).take(requests.len()).collect();
     let mut valid = Vec::with_capacity(requests.len());
-    let mut reader = Reader::default();
+    let (mut reader, arrived) = (Reader::default(), Deadline::now());
     for (place, request) in requests.into_iter().enumerate() {
         traced.acquire(place as u64, &request);
-        let checked = coalesce::check_in_batch(&request).map_err(Failure::from);
-        match checked.and_then(|()| ParsedCall::acquire(request, timeout, &mut reader)) {
-            Ok(parsed) => valid.push((place as u64, parsed.sent_before(sent_before))),
-            Err(failure) => {
-                let answer = Err(failure);
+        match coalesce::check_in_batch(&request).and_then(|()| reader.read(request, queue_wait_max(timeout)))
+        {
+            Ok(mut call) => {
+                call.was_sent_before(sent_before);
+                valid.push(RoutedCall::new(place as u64, call, arrived, timeout));
+            }
+            Err(invalid) => {
+                let answer = Err(invalid.into());
                 traced.end(place as u64, &answer);
                 decisions[place] = Some(answer);
             }

@@ -12,17 +12,21 @@ use tokio_util::sync::CancellationToken;
 use tollgate_definitions::message::{Fields, Invalid};
 use tollgate_limiter::Nanos;
 use tollgate_proto::v1::{self, stream_answer::Answer, stream_call};
-use tollgate_replica::{call::ReplicaError, members::NodeId};
+use tollgate_replica::{call::ReplicaError, clock::Deadline, members::NodeId};
+use tollgate_vendors::feedback::FeedbackContext;
 use tonic::{Code, Status, Streaming};
 
 use super::{
-    answer::{TIMEOUT_DEFAULT, TIMEOUT_MAX},
-    batch::{BatchAnswer, ParsedCall},
-    convert::acquire::{Reader, max_wait},
-    open_calls::OpenCalls,
+    answer::{TIMEOUT_DEFAULT, TIMEOUT_MAX, queue_wait_max},
+    batch::BatchAnswer,
+    convert::{
+        acquire::{Reader, max_wait},
+        permit,
+    },
     permit::{CALLS_MAX, check_count, release},
+    stream_calls::StreamCalls,
 };
-use crate::{node::Node, status::Failure, traces::TracedCalls};
+use crate::{node::Node, router::RoutedCall, status::Failure, traces::TracedCalls};
 
 /// The response stream of `StreamPermits`.
 pub type Answers = Pin<Box<dyn Stream<Item = Result<v1::StreamPermitsResponse, Status>> + Send>>;
@@ -34,7 +38,7 @@ pub fn answers(
     sent_before: u32,
     traced: TracedCalls,
 ) -> Answers {
-    let open = OpenCalls::new(traced);
+    let open = StreamCalls::new(traced);
     let state = StreamState {
         node: node.clone(),
         stopping: node.stopping.clone(),
@@ -57,7 +61,7 @@ struct StreamState {
     stopping: CancellationToken,
     calls: Streaming<v1::StreamPermitsRequest>,
     sent_before: u32,
-    open: OpenCalls,
+    open: StreamCalls,
     /// The last leader that the client knows of. At first it takes this node for the leader.
     leader: NodeId,
     /// More calls may come.
@@ -112,13 +116,12 @@ impl StreamState {
         };
         check(&message).map_err(|invalid| Failure::from(invalid).into_status())?;
         let mut batch = Vec::with_capacity(message.calls.len());
-        let mut reader = Reader::default();
+        let (mut reader, arrived) = (Reader::default(), Deadline::now());
         for call in message.calls {
             let id = call.id;
             self.open.trace(id, call.call.as_ref());
-            match self.read_call(call, &mut reader) {
-                Ok(Some(parsed)) => batch.push((id, parsed)),
-                Ok(None) => {}
+            match self.read_call(call, arrived, &mut reader) {
+                Ok(routed) => batch.extend(routed),
                 Err(failure) => self.open.refuse(id, failure),
             }
         }
@@ -134,10 +137,11 @@ impl StreamState {
     fn read_call(
         &mut self,
         call: v1::StreamCall,
+        arrived: Deadline,
         reader: &mut Reader,
-    ) -> Result<Option<ParsedCall>, Failure> {
+    ) -> Result<Option<RoutedCall>, Failure> {
         let timeout = timeout(call.timeout, max_wait_of(&call))?;
-        match call.call {
+        let mut parsed = match call.call {
             Some(stream_call::Call::Release(request)) if request.feedback.is_some() => {
                 self.open.admit(false)?;
                 let (id, node, sent_before) = (call.id, self.node.clone(), self.sent_before);
@@ -146,14 +150,20 @@ impl StreamState {
                     BatchAnswer { id, may_wait: false, answer }
                 };
                 self.open.open_single(id, released.boxed());
-                Ok(None)
+                return Ok(None);
             }
-            call => {
-                let parsed = ParsedCall::call(call, timeout, reader)?.sent_before(self.sent_before);
-                self.open.admit(parsed.may_wait())?;
-                Ok(Some(parsed))
+            Some(stream_call::Call::Acquire(request)) => reader.read(request, queue_wait_max(timeout))?,
+            Some(stream_call::Call::Renew(request)) => permit::renew(&request)?,
+            Some(stream_call::Call::Release(request)) => {
+                permit::release(request, &FeedbackContext::default())?.0
             }
-        }
+            None => {
+                return Err(Invalid::field("call", "is required: one of acquire, renew or release").into());
+            }
+        };
+        parsed.was_sent_before(self.sent_before);
+        self.open.admit(parsed.wait().is_some())?;
+        Ok(Some(RoutedCall::new(call.id, parsed, arrived, timeout)))
     }
 }
 

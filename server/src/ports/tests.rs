@@ -1,4 +1,4 @@
-use std::{thread, time::Duration};
+use std::{net::SocketAddr, thread, time::Duration};
 
 use tokio::{
     runtime,
@@ -10,13 +10,14 @@ use tonic::{Streaming, service::Routes, transport::Channel};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_client::HealthClient};
 
 use super::*;
+use crate::config::Listen;
 
 #[tokio::test]
 async fn a_port_that_is_taken_names_the_setting() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let free: SocketAddr = "127.0.0.1:0".parse().unwrap();
     let listen = Listen { client: free, peer: taken.local_addr().unwrap(), http: free };
-    let error = Ports::bind(listen).await.map(|_| ()).unwrap_err().to_string();
+    let error = Ports::bind(listen).map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("listen.peer") && error.contains("--listen-peer"), "{error}");
     assert!(error.contains("stop the process that has this port"), "{error}");
 }
@@ -40,11 +41,12 @@ impl Stalled {
                 bound.send(listener.local_addr().unwrap()).unwrap();
                 let served = serve(
                     CLIENTS,
-                    listener,
+                    listener.into_std().unwrap(),
                     None,
                     Routes::new(health),
+                    Threads::current(),
                     Counter::default(),
-                    std::future::pending(),
+                    CancellationToken::new(),
                 );
                 tokio::spawn(served);
                 while let Some(until) = stalled.recv().await {

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SignatureAlgorithm, date_time_ymd,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tollgate_limiter::WallTime;
 use x509_parser::parse_x509_certificate;
+
+/// Every TLS library accepts P-256, and a handshake costs a fraction of one with P-384.
+const KEY_ALGORITHM: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
 
 /// A certificate and its private key, in PEM.
 pub struct Issued {
@@ -56,7 +59,7 @@ pub struct Authority {
 impl Authority {
     /// A new one of this name.
     pub fn new(name: &str, validity: Validity) -> Result<Authority, Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM)?;
         let mut params = params_of_authority(name);
         set_validity(&mut params, validity);
         let certificate = params.self_signed(&key)?.pem();
@@ -84,7 +87,7 @@ impl Authority {
 
     /// A certificate for these DNS names and IP addresses. The first of them is its common name as well.
     pub fn issue(&self, names: Vec<String>, usage: Usage, validity: Validity) -> Result<Issued, Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM)?;
         let common_name = names.first().cloned().unwrap_or_default();
         let mut params = CertificateParams::new(names)?;
         params.distinguished_name = named(&common_name);

@@ -1,9 +1,8 @@
 //! Batching: all items that are queued when the stream is ready to send go into one message.
 
-use std::task::Poll;
-
 use futures_util::{Stream, stream};
 use tokio::sync::mpsc;
+use tollgate_replica::wake;
 
 /// A batch is sent when it has this many bytes, even if more is queued: long enough to be cheap, short enough that a
 /// heartbeat behind it does not wait.
@@ -12,20 +11,19 @@ const BATCH_BYTES: usize = 1 << 20;
 /// A stream of the queued items, in batches. `add` puts one item into the batch and returns how many bytes it takes. The
 /// stream ends when all senders of the queue are dropped.
 pub fn batches<T, B: Default>(
-    mut queue: mpsc::Receiver<T>,
-    mut add: impl FnMut(&mut B, T) -> usize,
+    queue: mpsc::Receiver<T>,
+    add: fn(&mut B, T) -> usize,
 ) -> impl Stream<Item = B> {
-    stream::poll_fn(move |context| {
-        let mut batch = None;
-        let mut bytes = 0;
-        while bytes < BATCH_BYTES {
-            match queue.poll_recv(context) {
-                Poll::Ready(Some(item)) => bytes += add(batch.get_or_insert_default(), item),
-                Poll::Pending if batch.is_none() => return Poll::Pending,
-                Poll::Pending | Poll::Ready(None) => break,
-            }
+    stream::unfold(queue, move |mut queue| async move {
+        let first = wake::batched(queue.recv()).await?;
+        let mut batch = B::default();
+        let mut bytes = add(&mut batch, first);
+        while bytes < BATCH_BYTES
+            && let Ok(item) = queue.try_recv()
+        {
+            bytes += add(&mut batch, item);
         }
-        Poll::Ready(batch)
+        Some((batch, queue))
     })
 }
 
@@ -38,10 +36,10 @@ mod tests {
     #[tokio::test]
     async fn what_is_queued_goes_out_together_within_the_bound() {
         let (sender, queue) = mpsc::channel(16);
-        let mut stream = batches(queue, |batch: &mut Vec<usize>, bytes: usize| {
+        let mut stream = std::pin::pin!(batches(queue, |batch: &mut Vec<usize>, bytes: usize| {
             batch.push(bytes);
             bytes
-        });
+        }));
         for bytes in [1, 2, BATCH_BYTES, 4] {
             sender.send(bytes).await.unwrap();
         }

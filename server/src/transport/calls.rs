@@ -4,31 +4,28 @@
 //! (`OutcomeUnknown`); or its client cancels it, and then the other node is sent the cancellation. A grant that arrives
 //! after that is given back.
 
-use std::{
-    mem,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::{runtime::Handle, sync::mpsc};
 use tollgate_limiter::{Command, PermitId};
 use tollgate_proto::peer::v1::{
     ForwardBatch, ForwardReply, ForwardedCall, ForwardedOutcome, forwarded_outcome::Result as Outcome,
 };
 use tollgate_replica::{
     call::{Call, CallNumber, ReplicaError},
-    handle::{OVERLOADED_RETRY_AFTER, send_eventually},
-    replies::{Replies, ReplyResult, ReplySender, Respondent, replies},
+    handle::OVERLOADED_RETRY_AFTER,
+    replies::{Delivery, Replies, ReplyResult, ReplySender, Respondent, replies},
 };
 use tonic::{Status, Streaming};
 use tracing::warn;
 
 use super::converse::GROUP;
+use crate::open_calls::OpenCalls;
 
 /// Calls and cancellations that are queued for the stream to one peer; beyond it calls are refused as overload, and cancellations wait.
 pub const FORWARDED_QUEUED_MAX: usize = 16_384;
@@ -41,39 +38,6 @@ pub const OPEN_MAX: usize = 65_536;
 pub const PARKED_MAX: usize = 200_000;
 
 const OVERLOADED: ReplicaError = ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
-
-/// The callers of the open calls.
-#[derive(Default)]
-struct ReplySenders {
-    by_id: HashMap<u64, WaitingCaller>,
-    // How many of the calls may wait in the queue.
-    parked: usize,
-}
-
-struct WaitingCaller {
-    caller: ReplySender,
-    may_wait: bool,
-}
-
-impl ReplySenders {
-    fn has_room(&self, may_wait: bool) -> bool {
-        match may_wait {
-            true => self.parked < PARKED_MAX,
-            false => self.by_id.len() - self.parked < OPEN_MAX,
-        }
-    }
-
-    fn insert(&mut self, id: u64, waiting: WaitingCaller) {
-        self.parked += usize::from(waiting.may_wait);
-        self.by_id.insert(id, waiting);
-    }
-
-    fn remove(&mut self, id: u64) -> Option<ReplySender> {
-        let waiting = self.by_id.remove(&id)?;
-        self.parked -= usize::from(waiting.may_wait);
-        Some(waiting.caller)
-    }
-}
 
 /// An item that is queued for the leader.
 pub enum Forwarded {
@@ -105,17 +69,21 @@ pub fn add(batch: &mut ForwardBatch, forwarded: Forwarded) -> usize {
 }
 
 /// The calls that are open on one stream.
-pub struct OpenCalls {
+pub struct ForwardedCalls {
     queue: mpsc::Sender<Forwarded>,
     next_id: AtomicU64,
     // `None` once the stream has ended: a call that comes later is refused, since it would wait for ever.
-    callers: Mutex<Option<ReplySenders>>,
+    callers: Mutex<Option<OpenCalls<ReplySender>>>,
 }
 
-impl OpenCalls {
+impl ForwardedCalls {
     /// No open calls yet. Those that are forwarded go to `queue`.
-    pub fn new(queue: mpsc::Sender<Forwarded>) -> OpenCalls {
-        OpenCalls { queue, next_id: AtomicU64::new(1), callers: Mutex::new(Some(ReplySenders::default())) }
+    pub fn new(queue: mpsc::Sender<Forwarded>) -> ForwardedCalls {
+        ForwardedCalls {
+            queue,
+            next_id: AtomicU64::new(1),
+            callers: Mutex::new(Some(OpenCalls::new(OPEN_MAX, PARKED_MAX))),
+        }
     }
 
     /// Forwards calls, in this order. Dropping the replies cancels the calls.
@@ -129,36 +97,35 @@ impl OpenCalls {
         };
         let first = self.next_id.fetch_add(calls.len() as u64, Ordering::Relaxed);
         let (replies, callers) = replies(self.clone(), first, calls.iter().map(|_| true));
-        let mut refused = Vec::new();
         for (place, ((id, call), caller)) in room.zip((first..).zip(&calls).zip(callers)) {
-            match self.register(id, WaitingCaller { caller, may_wait: call.wait().is_some() }) {
-                Ok(()) => place.send(Forwarded::Call { id, call: encode(call) }),
-                Err(refusal) => refused.push(refusal),
+            if self.register(id, call.wait().is_some(), caller) {
+                place.send(Forwarded::Call { id, call: encode(call) });
             }
-        }
-        for (caller, refusal) in refused {
-            // This cannot fail: the receiving end, `replies`, is still held here.
-            let _ = caller.send(Err(refusal));
         }
         replies
     }
 
-    fn register(&self, id: u64, waiting: WaitingCaller) -> Result<(), (ReplySender, ReplicaError)> {
-        match self.callers.lock().as_mut() {
-            None => Err((waiting.caller, ReplicaError::NotLeader { leader: None })),
-            Some(callers) if !callers.has_room(waiting.may_wait) => Err((waiting.caller, OVERLOADED)),
+    /// Opens a call, or refuses it. Returns whether it is open.
+    fn register(&self, id: u64, may_wait: bool, caller: ReplySender) -> bool {
+        let error = match self.callers.lock().as_mut() {
             Some(callers) => {
-                callers.insert(id, waiting);
-                Ok(())
+                if callers.admit(may_wait) {
+                    callers.insert(id, may_wait, caller);
+                    return true;
+                }
+                OVERLOADED
             }
-        }
+            None => ReplicaError::NotLeader { leader: None },
+        };
+        let _ = caller.send(Err(error));
+        false
     }
 
     /// Passes replies to the callers as they arrive, until the stream ends.
     pub async fn receive(&self, mut replies: Streaming<ForwardReply>) -> Option<Status> {
         loop {
             match replies.message().await {
-                Ok(Some(batch)) => batch.outcomes.into_iter().for_each(|outcome| self.reply(outcome)),
+                Ok(Some(batch)) => self.deliver(&batch.outcomes),
                 Ok(None) => return None,
                 Err(status) => return Some(status),
             }
@@ -168,29 +135,28 @@ impl OpenCalls {
     /// Ends the open calls as `OutcomeUnknown`, because the peer does not lead any more: it may have carried them out, and
     /// will not say so.
     pub fn fail_all(&self) {
-        if let Some(callers) = self.callers.lock().as_mut() {
-            fail(mem::take(callers));
-        }
+        let callers = self.callers.lock().as_mut().map(OpenCalls::drain);
+        fail(callers.into_iter().flatten());
     }
 
-    /// Ends the open calls as [`OpenCalls::fail_all`] does, because the stream has ended; no more can be forwarded.
+    /// Ends the open calls as [`ForwardedCalls::fail_all`] does, because the stream has ended; no more can be forwarded.
     pub fn close(&self) {
-        if let Some(callers) = self.callers.lock().take() {
-            fail(callers);
-        }
+        let callers = self.callers.lock().take();
+        fail(callers.into_iter().flat_map(|mut callers| callers.drain()));
     }
 
-    fn reply(&self, outcome: ForwardedOutcome) {
-        let reply = decode(&outcome);
-        let undelivered = match self.remove(outcome.id) {
-            Some(caller) => caller.send(reply),
-            None => Some(reply),
-        };
-        if let Some(Ok(reply)) = undelivered
-            && let Some(permit) = reply.permit_to_give_back()
-        {
-            self.give_back(permit);
+    fn deliver(&self, outcomes: &[ForwardedOutcome]) {
+        let mut delivery = Delivery::default();
+        for outcome in outcomes {
+            match (self.remove(outcome.id), decode(outcome)) {
+                (Some(caller), reply) => delivery.push(caller, reply),
+                (None, Ok(reply)) => {
+                    reply.permit_to_give_back().into_iter().for_each(|permit| self.give_back(permit))
+                }
+                (None, Err(_)) => {}
+            }
         }
+        delivery.send();
     }
 
     fn remove(&self, id: u64) -> Option<ReplySender> {
@@ -198,7 +164,7 @@ impl OpenCalls {
     }
 }
 
-impl Respondent for OpenCalls {
+impl Respondent for ForwardedCalls {
     fn cancel(&self, id: CallNumber) {
         if self.remove(id).is_some() {
             send_eventually(&self.queue, Forwarded::Cancel(id));
@@ -212,11 +178,22 @@ impl Respondent for OpenCalls {
     }
 }
 
-fn fail(callers: ReplySenders) {
-    for waiting in callers.by_id.into_values() {
-        // If the caller has stopped waiting, nobody needs this reply.
-        let _ = waiting.caller.send(Err(ReplicaError::OutcomeUnknown));
+/// Queues something that frees capacity, and so must not be dropped: now, or as soon as the queue has room, ahead of new calls.
+/// Each open call causes at most two such items, which bounds them.
+fn send_eventually(queue: &mpsc::Sender<Forwarded>, item: Forwarded) {
+    // Without a runtime or a receiver, the node or the connection is ending.
+    if let Err(mpsc::error::TrySendError::Full(item)) = queue.try_send(item)
+        && let Ok(runtime) = Handle::try_current()
+    {
+        let queue = queue.clone();
+        runtime.spawn(async move { queue.send(item).await.is_ok() });
     }
+}
+
+fn fail(callers: impl Iterator<Item = ReplySender>) {
+    let mut delivery = Delivery::default();
+    callers.for_each(|caller| delivery.push(caller, Err(ReplicaError::OutcomeUnknown)));
+    delivery.send();
 }
 
 fn encode(call: &Call) -> Bytes {
@@ -244,7 +221,7 @@ mod tests {
     #[tokio::test]
     async fn nothing_that_frees_capacity_is_dropped_when_the_queue_is_full() {
         let (queue, mut queued) = mpsc::channel(2);
-        let calls = Arc::new(OpenCalls::new(queue));
+        let calls = Arc::new(ForwardedCalls::new(queue));
         let replies = calls.clone().forward(vec![Call::Query(Query::Cluster); 2]);
         calls.give_back(PermitId(7));
         drop((replies, calls));

@@ -26,7 +26,7 @@ use tracing::{debug, info, warn};
 use super::{
     MESSAGE_BYTES_MAX,
     batch::batches,
-    calls::{self, FORWARDED_QUEUED_MAX, OpenCalls},
+    calls::{self, FORWARDED_QUEUED_MAX, ForwardedCalls},
     converse::{self, Outgoing},
     handshake::{Addressee, Introduction},
     shared::Shared,
@@ -64,7 +64,7 @@ pub struct Link {
 struct Session {
     client: PeerServiceClient<Channel>,
     messages: mpsc::Sender<Outgoing>,
-    calls: Arc<OpenCalls>,
+    calls: Arc<ForwardedCalls>,
 }
 
 /// Why there is no connection.
@@ -198,7 +198,7 @@ impl Link {
         let forwarding = self.request(shared, batches(queued, calls::add));
         let replies = in_time(client.forward(forwarding)).await?.map_err(Lost::Refused)?;
 
-        let calls = Arc::new(OpenCalls::new(forwarded));
+        let calls = Arc::new(ForwardedCalls::new(forwarded));
         let streams = Streams { peer, acks: acks.into_inner(), replies: replies.into_inner() };
         Ok((Session { client, messages, calls }, streams))
     }
@@ -247,7 +247,7 @@ struct Streams {
 /// left waiting for a reply that cannot come.
 struct OpenSession<'a> {
     link: &'a Link,
-    calls: Arc<OpenCalls>,
+    calls: Arc<ForwardedCalls>,
 }
 
 impl Drop for OpenSession<'_> {

@@ -44,7 +44,7 @@ use tollgate_replica::{
 use tracing::{info, warn};
 
 use self::{contacts::Contacts, converse::Outgoing, handshake::Expelled, service::Peer, shared::Shared};
-use crate::{router::Forward, tls::LiveTls, version::Versions};
+use crate::{router::Forward, threads::Threads, tls::LiveTls, version::Versions};
 
 /// The largest message between nodes: far above a batch, for the one large entry or reply that does not divide.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -64,7 +64,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// The transport of this node, which others call at `address`, and the service for the peers' port. A connection that is
+    /// The transport of this node, which others call at `address`. A connection that is
     /// silent for some election timeouts is closed. With `tls`, this node connects to the others by it. If the other nodes say that this
     /// one does not belong to the cluster, the reason is sent to `expelled`, and the process must stop.
     pub fn start(
@@ -75,16 +75,20 @@ impl Transport {
         versions: Versions,
         tls: Option<Arc<LiveTls>>,
         expelled: mpsc::Sender<Expelled>,
-    ) -> (Arc<Transport>, PeerServiceServer<Peer>) {
+    ) -> Arc<Transport> {
         let shared =
             Arc::new(Shared::new(identity, address, election_timeout, replica, versions, tls, expelled));
         let tasks = [
             AbortOnDropHandle::new(tokio::spawn(fail_calls_of_deposed_leaders(shared.clone()))),
             AbortOnDropHandle::new(tokio::spawn(register_incarnations(shared.clone()))),
         ];
-        let service =
-            PeerServiceServer::new(Peer::new(shared.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        (Arc::new(Transport { shared, _tasks: tasks }), service)
+        Arc::new(Transport { shared, _tasks: tasks })
+    }
+
+    /// The service for the peer port. It serves forwarded calls on `threads`.
+    pub fn service(&self, threads: Threads) -> PeerServiceServer<Peer> {
+        PeerServiceServer::new(Peer::new(self.shared.clone(), threads))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     /// Which members this node reaches, and which reach it.

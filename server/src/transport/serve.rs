@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, future, mem, pin::Pin};
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use futures_util::{FutureExt, Stream, StreamExt, stream::SelectAll};
 use prost::Message as _;
 use tokio::sync::mpsc;
+use tollgate_limiter::Command;
 use tollgate_proto::peer::v1::{
     ForwardBatch, ForwardReply, ForwardedCall, ForwardedOutcome, forwarded_outcome::Result as Outcome,
 };
@@ -23,6 +23,7 @@ use super::{
     calls::{OPEN_MAX, PARKED_MAX},
     converse::{GROUP, is_refusal},
 };
+use crate::open_calls::OpenCalls;
 
 /// Replies in one message, at most: the rest goes into the next one, so that the first need not wait for the last.
 const OUTCOMES_PER_MESSAGE: usize = 1_024;
@@ -39,7 +40,7 @@ pub async fn serve(
     replica: &ReplicaHandle,
     replies: mpsc::Sender<Result<ForwardReply, Status>>,
 ) {
-    let mut open = OpenCalls::default();
+    let mut open = ServedCalls::new();
     loop {
         tokio::select! {
             batch = inbound.message() => {
@@ -67,22 +68,22 @@ pub async fn serve(
 type Outcomes = Pin<Box<dyn Stream<Item = Vec<ForwardedOutcome>> + Send>>;
 
 /// The calls of a stream that have no reply yet.
-#[derive(Default)]
-struct OpenCalls {
+struct ServedCalls {
     messages: SelectAll<Outcomes>,
-    by_id: HashMap<u64, OpenCall>,
-    /// How many of them may wait in the queue.
-    parked: usize,
+    open: OpenCalls<Canceller>,
     /// Outcomes that are not sent yet.
     decided: Vec<ForwardedOutcome>,
 }
 
-struct OpenCall {
-    canceller: Canceller,
-    may_wait: bool,
-}
+impl ServedCalls {
+    fn new() -> ServedCalls {
+        ServedCalls {
+            messages: SelectAll::new(),
+            open: OpenCalls::new(OPEN_MAX, PARKED_MAX),
+            decided: Vec::new(),
+        }
+    }
 
-impl OpenCalls {
     /// Cancels what the message says, and starts its calls. A call that it cancels itself, because both waited for the connection, is
     /// never started.
     fn take(&mut self, batch: ForwardBatch, from: NodeId, replica: &ReplicaHandle) {
@@ -93,75 +94,41 @@ impl OpenCalls {
     }
 
     fn start(&mut self, group: u64, forwarded: Vec<ForwardedCall>, from: NodeId, replica: &ReplicaHandle) {
-        let (mut ids, mut calls) = (Vec::new(), Vec::new());
-        // How many calls of this message are admitted: those that are decided at once, and those that may wait.
-        let (mut immediate, mut parked) = (0, 0);
+        let (mut ids, mut calls) = (Vec::with_capacity(forwarded.len()), Vec::with_capacity(forwarded.len()));
         for ForwardedCall { id, call } in forwarded {
-            match self.admit(group, &call, from, immediate, parked) {
-                Ok(call) => {
-                    *(if call.wait().is_some() { &mut parked } else { &mut immediate }) += 1;
-                    ids.push(id);
-                    calls.push(call);
+            let error = match decode(group, &call) {
+                // Nobody waits for the reply, and overload must not drop what frees capacity.
+                Ok(Call::Command { command: Command::GiveBack(permit), .. }) => {
+                    replica.give_back(permit);
+                    continue;
                 }
-                Err(refusal) => self.decided.push(encode(id, &Err(refusal))),
-            }
+                Ok(call) if self.open.admit(call.wait().is_some()) => {
+                    ids.push((id, call.wait().is_some()));
+                    calls.push(call);
+                    continue;
+                }
+                Ok(_) => ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER },
+                Err(reason) => {
+                    warn!(from, reason, "a forwarded call is refused");
+                    // Nothing was done, and no other node would do it either: the router retries until its retry deadline.
+                    ReplicaError::NotLeader { leader: None }
+                }
+            };
+            self.decided.push(encode(id, &Err(error)));
         }
         if calls.is_empty() {
             return;
         }
-        let may_wait: Vec<_> = calls.iter().map(|call| call.wait().is_some()).collect();
         let replies = replica.ask(calls);
-        for (place, (id, may_wait)) in ids.iter().zip(may_wait).enumerate() {
-            self.remove(*id);
-            self.by_id.insert(*id, OpenCall { canceller: replies.canceller(place), may_wait });
-            self.parked += usize::from(may_wait);
+        for (index, (id, may_wait)) in ids.iter().enumerate() {
+            self.open.insert(*id, *may_wait, replies.canceller(index));
         }
         self.messages.push(outcomes(ids, replies));
     }
 
-    /// Decodes a call, if the replica may be asked to carry it out for a client. `immediate` and `parked` count the calls of
-    /// the same message that are admitted already.
-    fn admit(
-        &self,
-        group: u64,
-        call: &[u8],
-        from: NodeId,
-        immediate: usize,
-        parked: usize,
-    ) -> Result<Call, ReplicaError> {
-        let refused = |reason: &str| {
-            warn!(from, reason, "a forwarded call is refused");
-            // Nothing was done, and no other node would do it either: the router retries in vain, and responds to the client
-            // when its retry deadline has passed.
-            ReplicaError::NotLeader { leader: None }
-        };
-        if group != GROUP {
-            return Err(refused("its Raft group is unknown"));
-        }
-        match minicbor::decode::<Call>(call) {
-            Ok(Call::RegisterIncarnation { .. }) => Err(refused("only a leader's own transport registers")),
-            Ok(call) => {
-                let has_room = match call.wait() {
-                    Some(_) => self.parked + parked < PARKED_MAX,
-                    None => self.by_id.len() - self.parked + immediate < OPEN_MAX,
-                };
-                has_room
-                    .then_some(call)
-                    .ok_or(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER })
-            }
-            Err(error) => Err(refused(&error.to_string())),
-        }
-    }
-
     /// Cancels a call. Returns whether it was open.
     fn cancel(&mut self, id: u64) -> bool {
-        self.remove(id).map(|call| call.canceller.cancel()).is_some()
-    }
-
-    fn remove(&mut self, id: u64) -> Option<OpenCall> {
-        let call = self.by_id.remove(&id)?;
-        self.parked -= usize::from(call.may_wait);
-        Some(call)
+        self.open.remove(id).map(Canceller::cancel).is_some()
     }
 
     /// The next message with outcomes. Nothing is lost when the future is dropped.
@@ -184,9 +151,18 @@ impl OpenCalls {
 
     fn decide(&mut self, outcomes: Vec<ForwardedOutcome>) {
         for outcome in &outcomes {
-            self.remove(outcome.id);
+            self.open.remove(outcome.id);
         }
         self.decided.extend(outcomes);
+    }
+}
+
+/// Decodes a call that a client may make.
+fn decode(group: u64, call: &[u8]) -> Result<Call, String> {
+    match minicbor::decode(call) {
+        _ if group != GROUP => Err("its Raft group is unknown".to_owned()),
+        Ok(Call::RegisterIncarnation { .. }) => Err("only a leader's own transport registers".to_owned()),
+        decoded => decoded.map_err(|error| error.to_string()),
     }
 }
 
@@ -201,10 +177,10 @@ fn first_message(decided: &[ForwardedOutcome]) -> usize {
     decided.iter().take(OUTCOMES_PER_MESSAGE).take_while(fits).count()
 }
 
-fn outcomes(ids: Vec<u64>, replies: Replies) -> Outcomes {
+fn outcomes(ids: Vec<(u64, bool)>, replies: Replies) -> Outcomes {
     Box::pin(
         replies.map(move |replies| {
-            replies.into_iter().map(|(place, reply)| encode(ids[place], &reply)).collect()
+            replies.into_iter().map(|(place, reply)| encode(ids[place].0, &reply)).collect()
         }),
     )
 }
@@ -220,26 +196,39 @@ fn encode(id: u64, reply: &ReplyResult) -> ForwardedOutcome {
 
 #[cfg(test)]
 mod tests {
-    use tollgate_replica::{call::Query, handle::replica_handle};
+    use tollgate_limiter::PermitId;
+    use tollgate_replica::{
+        call::Query,
+        handle::{Abandoned, CALLS_QUEUED_MAX, replica_handle},
+    };
 
     use super::*;
 
     #[tokio::test]
     async fn a_call_that_is_cancelled_in_the_same_message_is_never_started() {
         let (replica, mut inbox) = replica_handle();
-        let mut open = OpenCalls::default();
+        let mut open = ServedCalls::new();
         let call = Bytes::from(minicbor::to_vec(Call::Query(Query::Cluster)).unwrap());
         let mut take = |ids: &[u64], cancelled: &[u64]| {
             let calls = ids.iter().map(|id| ForwardedCall { id: *id, call: call.clone() }).collect();
             open.take(ForwardBatch { group_id: GROUP, calls, cancelled: cancelled.to_vec() }, 2, &replica);
             let started = std::iter::from_fn(|| inbox.calls.try_recv().ok()).collect::<Vec<_>>();
-            (started, open.by_id.len())
+            (started, OPEN_MAX - open.open.room())
         };
         let (first, open_by_then) = take(&[1, 2, 3], &[2]);
         assert_eq!((first.len(), open_by_then), (2, 2));
         let (second, open_by_then) = take(&[4], &[1]);
         assert_eq!((second.len(), open_by_then), (1, 2));
-        assert!(first[0].caller.is_closed() && !first[1].caller.is_closed());
+        assert!(first[0].1.caller.is_closed() && !first[1].1.caller.is_closed());
+    }
+
+    #[tokio::test]
+    async fn an_overloaded_leader_still_takes_a_permit_back() {
+        let (replica, mut inbox) = replica_handle();
+        let _full = replica.ask(vec![Call::Query(Query::Cluster); CALLS_QUEUED_MAX]);
+        let call = minicbor::to_vec(Call::from(Command::GiveBack(PermitId(7)))).unwrap().into();
+        ServedCalls::new().start(GROUP, vec![ForwardedCall { id: 1, call }], 2, &replica);
+        assert_eq!(inbox.abandoned.try_recv(), Ok(Abandoned::Permit(PermitId(7))));
     }
 
     fn outcome(bytes: usize) -> ForwardedOutcome {

@@ -22,7 +22,7 @@ use super::{
     shared::Shared,
     snapshot,
 };
-use crate::{accept::OtherSide, tls::peer};
+use crate::{accept::OtherSide, threads::Threads, tls::peer};
 
 /// Messages, each with many replies, that are queued for a slow peer. When the queue is full, no more of its calls are
 /// read: that is the back-pressure.
@@ -34,13 +34,15 @@ const FAREWELL: Duration = Duration::from_secs(1);
 /// Serves the other nodes.
 pub struct Peer {
     shared: Arc<Shared>,
+    /// Where forwarded calls are decoded and their replies encoded.
+    threads: Threads,
     // One snapshot at a time: each may be large, and only a leader sends one to this node.
     installing: Semaphore,
 }
 
 impl Peer {
-    pub(super) fn new(shared: Arc<Shared>) -> Peer {
-        Peer { shared, installing: Semaphore::new(1) }
+    pub(super) fn new(shared: Arc<Shared>, threads: Threads) -> Peer {
+        Peer { shared, threads, installing: Semaphore::new(1) }
     }
 
     /// The id of the calling node, if the handshake admits it. Where it has shown a certificate, that must be its own.
@@ -110,7 +112,9 @@ impl PeerService for Peer {
         let (replies, stream) = mpsc::channel(REPLIES_QUEUED_MAX);
         let shared = self.shared.clone();
         let inbound = request.into_inner();
-        tokio::spawn(async move {
+        let seat = self.threads.least_busy();
+        seat.runtime().clone().spawn(async move {
+            let _seat = seat;
             let calls = serve::serve(inbound, from, &shared.replica, replies);
             shared.closed.run_until_cancelled(calls).await;
         });

@@ -16,9 +16,11 @@ use tonic::{
 };
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
+use tokio_util::sync::CancellationToken;
 use tollgate_server::{
     port_labels::PortLabels,
     ports,
+    threads::Threads,
     tls::{
         ClientCertificates, LiveTls, PortTls, TlsMetrics,
         authority::{Authority, Issued, Usage, Validity},

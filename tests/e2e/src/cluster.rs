@@ -108,6 +108,8 @@ impl Cluster {
             listen_http: address(&member.http_address),
             cluster: Some("test".to_owned()),
             snapshot_log: Some(Size::mebibytes(1)),
+            // More than one, also on a machine with two cores.
+            connection_threads: Some(3),
             ..settings
         };
         check(settings).expect("a valid configuration")

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 
 use tollgate_limiter::{CallTarget, Nanos, PermitId};
 use tollgate_replica::{
-    call::{Call, CallNumber, MemberRefusal, PendingCall, Query, ReplicaError, Reply},
+    call::{Call, CallNumber, MemberRefusal, OpenCall, Query, ReplicaError, Reply},
     members::NodeId,
     replica::Event,
 };
@@ -46,12 +46,12 @@ impl fmt::Display for Asker {
 /// Calls that are open on one side at least.
 #[derive(Debug, Default)]
 pub struct Calls {
-    open: BTreeMap<CallNumber, OpenCall>,
+    open: BTreeMap<CallNumber, ClientCall>,
     last: CallNumber,
 }
 
 #[derive(Debug)]
-struct OpenCall {
+struct ClientCall {
     asker: Asker,
     node: NodeId,
     // Taken by the node when it arrives.
@@ -115,7 +115,7 @@ impl World {
             }
             _ => None,
         };
-        let open = OpenCall {
+        let open = ClientCall {
             asker,
             node,
             may_wait: call.wait().is_some(),
@@ -153,7 +153,7 @@ impl World {
         if let Some(op) = op {
             self.history.arrive(self.now, op, node);
         }
-        self.handle(node, Event::Call(PendingCall { number, call, caller: number }));
+        self.handle(node, Event::Call(call, OpenCall::new(number, number)));
     }
 
     /// A node answers.
@@ -271,7 +271,7 @@ impl World {
     /// A client has crashed: it waits for nothing any more.
     pub(super) fn abandon(&mut self, at: usize) {
         let is_its =
-            |open: &OpenCall| open.is_awaited && matches!(open.asker, Asker::Client(by, _) if by == at);
+            |open: &ClientCall| open.is_awaited && matches!(open.asker, Asker::Client(by, _) if by == at);
         let numbers: Vec<_> =
             self.calls.open.iter().filter(|(_, open)| is_its(open)).map(|(number, _)| *number).collect();
         for number in numbers {
@@ -281,7 +281,7 @@ impl World {
 
     /// A process has ended: whoever waits for it hears that the connection broke.
     pub(super) fn break_calls(&mut self, id: NodeId) {
-        let is_broken = |open: &OpenCall| open.node == id && open.is_at_node;
+        let is_broken = |open: &ClientCall| open.node == id && open.is_at_node;
         let broken: Vec<_> =
             self.calls.open.iter().filter(|(_, open)| is_broken(open)).map(|(number, _)| *number).collect();
         for number in broken {

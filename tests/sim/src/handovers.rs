@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use tollgate_limiter::Nanos;
 use tollgate_replica::{
-    call::{Call, CallNumber, PendingCall},
+    call::{Call, CallNumber, OpenCall},
     members::NodeId,
     replica::Event,
 };
@@ -84,11 +84,7 @@ impl World {
             self.leaving = Some(Leaving { asked_at: self.now, term });
         }
         let event = match handover {
-            Handover::Transfer => Event::Call(PendingCall {
-                number: TRANSFER,
-                call: Call::TransferLeadership(0),
-                caller: TRANSFER,
-            }),
+            Handover::Transfer => Event::Call(Call::TransferLeadership(0), OpenCall::new(TRANSFER, TRANSFER)),
             Handover::Restart => Event::ShutDown,
         };
         self.handle(id, event);

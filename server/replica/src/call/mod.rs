@@ -2,6 +2,7 @@
 //! follower forwards calls to the leader. Encoded by `minicbor` with numbered fields, as the log is.
 
 mod error;
+mod open;
 mod reply;
 mod work_report;
 
@@ -14,6 +15,7 @@ use tollgate_limiter::{
 
 pub use self::{
     error::{FullQueue, MemberRefusal, ReplicaError},
+    open::{CallNumber, OpenCall},
     reply::{ClusterView, MemberChange, MemberView, Reply},
     work_report::WorkReport,
 };
@@ -21,21 +23,6 @@ use super::{
     history::Period,
     members::{Member, NodeId},
 };
-
-/// Identifies a call at the handle of the node that decides it. Never used twice in the life of a process.
-pub type CallNumber = u64;
-
-/// A call, and who waits for its reply. Once the caller has gone (the client cancelled, or its deadline passed) nobody is left
-/// to receive a grant.
-#[derive(Debug)]
-pub struct PendingCall<C> {
-    /// Identifies the call when it is cancelled.
-    pub number: CallNumber,
-    /// The call itself.
-    pub call: Call,
-    /// Where the reply goes.
-    pub caller: C,
-}
 
 /// One call.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

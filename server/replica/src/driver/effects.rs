@@ -6,7 +6,6 @@ use std::sync::{
 };
 
 use tokio::sync::{mpsc::UnboundedSender, watch};
-use tollgate_limiter::PermitId;
 
 use crate::{clock, metrics::Metrics, storage::snapshot_file::SnapshotFiles};
 
@@ -20,7 +19,7 @@ use super::{
         members::NodeId,
         peers::Peers,
         replica::{Effect, Replica},
-        replies::ReplySender,
+        replies::{Delivery, ReplySender},
     },
     Batches,
     counts::Counts,
@@ -32,6 +31,8 @@ use super::{
 /// Everything that effects act on.
 pub(super) struct Effects {
     pub metrics: Metrics,
+    /// The replies of the effects so far.
+    pub replies: Delivery,
     counts: Counts,
     id: NodeId,
     peers: Arc<dyn Peers>,
@@ -57,6 +58,7 @@ impl Effects {
         Effects {
             counts: Counts::new(metrics.clone()),
             metrics,
+            replies: Delivery::default(),
             id,
             peers,
             batches,
@@ -69,12 +71,8 @@ impl Effects {
         }
     }
 
-    /// Performs one effect. Adds the permits of grants that found no caller to `undelivered`. Returns whether the replica has ended.
-    pub fn perform(
-        &mut self,
-        effect: Effect<ReplySender>,
-        undelivered: &mut Vec<PermitId>,
-    ) -> Result<bool, Fatal> {
+    /// Performs one effect. Returns whether the replica has ended.
+    pub fn perform(&mut self, effect: Effect<ReplySender>) -> Result<bool, Fatal> {
         match effect {
             Effect::Send(message) => self.peers.send(message),
             Effect::SendSnapshot { message, index } => {
@@ -91,11 +89,7 @@ impl Effects {
                     Err(ReplicaError::QueueFull { .. }) => self.counts.count_queue_full(&about),
                     _ => {}
                 }
-                if let Some(Ok(reply)) = caller.send(result)
-                    && let Some(permit) = reply.permit_to_give_back()
-                {
-                    undelivered.push(permit);
-                }
+                self.replies.push(caller, result);
             }
             Effect::VendorCallsEnded(calls) => calls.iter().for_each(|call| self.counts.count_call(call)),
             Effect::PermitsGivenBack(permits) => _ = self.metrics.grants_undelivered.inc_by(permits),
@@ -122,19 +116,17 @@ impl Effects {
     /// Publishes the parts of the status on which other tasks act, as soon as they change.
     pub fn publish_changes(&self, replica: &Replica<ReplySender>, to: &watch::Sender<Status>) {
         let status = replica.status();
-        to.send_if_modified(|published| {
-            let is_new = published.leader != status.leader
-                || published.term != status.term
-                || published.members != status.members
-                || !published.tokens.is_same_copy(&status.tokens)
-                || published.disk_is_low != status.disk_is_low
-                || published.id != status.id;
-            if is_new {
-                log_changes::log_status_changes(published, &status);
-                *published = status;
-            }
-            is_new
-        });
+        let published = to.borrow();
+        let is_new = published.leader != status.leader
+            || published.term != status.term
+            || published.members != status.members
+            || !published.tokens.is_same_copy(&status.tokens)
+            || published.disk_is_low != status.disk_is_low
+            || published.id != status.id;
+        drop(published);
+        if is_new {
+            publish(status, to);
+        }
     }
 
     /// Publishes the whole status, and updates the gauges. Once a tick: waking every receiver at each entry would cost more than the
@@ -164,12 +156,9 @@ impl Effects {
             self.metrics.circuits_opened.inc_by(opened);
         }
         (self.leases_expired, self.circuits_opened) = (totals.leases_expired, totals.circuits_opened);
-        to.send_if_modified(|published| {
-            let is_new = *published != status;
-            log_changes::log_status_changes(published, &status);
-            *published = status;
-            is_new
-        });
+        if *to.borrow() != status {
+            publish(status, to);
+        }
     }
 
     /// Encodes and writes in a thread of its own, while grants go on.
@@ -178,4 +167,10 @@ impl Effects {
         let thread = snapshot::take(machine, self.snapshots.clone(), self.reports.clone(), is_late);
         thread.map_err(|source| Fatal::SnapshotWrite { path: "(its thread)".into(), source })
     }
+}
+
+/// Only a change takes the write lock, for which this thread would have to wait while another thread reads.
+fn publish(status: Status, to: &watch::Sender<Status>) {
+    log_changes::log_status_changes(&to.borrow(), &status);
+    to.send_replace(status);
 }

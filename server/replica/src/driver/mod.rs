@@ -14,28 +14,29 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
     time::Interval,
 };
-use tollgate_limiter::Command;
 
 use crate::{
-    clock::{self, ClockReading},
+    clock,
     storage::{WriteBatch, data_dir::DataDir},
 };
 
 pub use self::start::start;
 use self::{disk::Disk, effects::Effects};
 use super::{
-    call::{Call, PendingCall},
+    call::{Call, OpenCall},
     fatal::Fatal,
-    handle::ReplicaInbox,
+    handle::{Abandoned, ReplicaInbox},
     log_writer::Stored,
     members::Members,
-    replica::{Event, Replica},
+    replica::{Effect, Event, Replica},
     replies::ReplySender,
+    wake,
 };
 
 /// Events of one kind that the replica handles before its next [`Replica::flush`].
@@ -91,6 +92,8 @@ impl Running {
 struct Driver {
     replica: Replica<ReplySender>,
     inbox: ReplicaInbox,
+    /// Taken from the inbox and not handled yet. Empty between two rounds.
+    calls: Vec<(Call, OpenCall<ReplySender>)>,
     stored: mpsc::UnboundedReceiver<Stored>,
     // None once shutdown was requested, or nobody is left who could request it.
     shutdown: Option<oneshot::Receiver<()>>,
@@ -107,7 +110,7 @@ struct Driver {
 /// What woke the task.
 enum Wakeup {
     Event(Event<ReplySender>),
-    CallReceived(PendingCall<ReplySender>),
+    CallsReceived,
     Stored(Stored),
     ShutdownSenderDropped,
     /// The turn of a waiting request may have come, or its patience ended.
@@ -119,10 +122,9 @@ impl Driver {
         loop {
             match self.next().await {
                 Wakeup::Event(event) => self.handle(event)?,
-                Wakeup::CallReceived(pending) => self.handle_call(pending, clock::read())?,
                 Wakeup::Stored(stored) => self.handle_stored(stored)?,
                 Wakeup::ShutdownSenderDropped => self.shutdown = None,
-                Wakeup::TurnsDue => {}
+                Wakeup::CallsReceived | Wakeup::TurnsDue => {}
             }
             self.drain()?;
             if self.flush().await? {
@@ -135,7 +137,7 @@ impl Driver {
     async fn next(&mut self) -> Wakeup {
         // Without room, calls wait in the handle's queue, which is bounded.
         let has_room = self.replica.has_room();
-        let wake = self.replica.next_wake();
+        let due = self.replica.next_wake();
         tokio::select! {
             biased;
             _ = self.ticker.tick() => Wakeup::Event(Event::Tick),
@@ -144,9 +146,11 @@ impl Driver {
                 Wakeup::Stored(stored.unwrap_or(Stored::Failed(Fatal::LogWriterGone)))
             }
             Some(event) = self.inbox.peer_events.recv() => Wakeup::Event(Event::Peer(event)),
-            Some(number) = self.inbox.cancelled.recv() => Wakeup::Event(Event::Cancelled(number)),
-            () = clock::sleep_until(wake.unwrap_or_default()), if wake.is_some() => Wakeup::TurnsDue,
-            Some(pending) = self.inbox.calls.recv(), if has_room => Wakeup::CallReceived(pending),
+            Some(abandoned) = wake::batched(self.inbox.abandoned.recv()) => Wakeup::Event(abandoned.into()),
+            () = clock::sleep_until(due.unwrap_or_default()), if due.is_some() => Wakeup::TurnsDue,
+            1.. = wake::batched(self.inbox.calls.recv_many(&mut self.calls, DRAINED_MAX)), if has_room => {
+                Wakeup::CallsReceived
+            }
         }
     }
 
@@ -159,31 +163,26 @@ impl Driver {
             let Ok(event) = self.inbox.peer_events.try_recv() else { break };
             self.handle(Event::Peer(event))?;
         }
-        while let Ok(number) = self.inbox.cancelled.try_recv() {
-            self.handle(Event::Cancelled(number))?;
+        // Other threads may add more all the while, and ticks must not wait for them.
+        for _ in 0..self.inbox.abandoned.len().min(DRAINED_MAX) {
+            let Ok(abandoned) = self.inbox.abandoned.try_recv() else { break };
+            self.handle(abandoned.into())?;
         }
-        // One reading of the clock for thousands of calls in a row: nobody could tell that they did not arrive together.
+        if self.calls.is_empty() && self.replica.has_room() {
+            self.inbox.calls.recv_many(&mut self.calls, DRAINED_MAX).now_or_never();
+        }
+        // The calls of one round count as having arrived together.
         let now = clock::read();
-        for _ in 0..DRAINED_MAX {
-            if !self.replica.has_room() {
-                break;
+        for (call, mut open) in self.calls.drain(..) {
+            if call.wait().is_some() {
+                // It may take an hour, and the waiting queue has bounds of its own.
+                open.caller.leave_place();
             }
-            let Ok(pending) = self.inbox.calls.try_recv() else { break };
-            self.handle_call(pending, now)?;
+            if !open.caller.is_closed() {
+                self.replica.handle(Event::Call(call, open), now)?;
+            }
         }
         Ok(())
-    }
-
-    fn handle_call(&mut self, mut pending: PendingCall<ReplySender>, now: ClockReading) -> Result<(), Fatal> {
-        if pending.call.wait().is_some() {
-            // It may take an hour, and the waiting queue has bounds of its own.
-            pending.caller.leave_place();
-        }
-        // Skips calls whose caller has gone. A permit that is given back never has a caller, and must not be skipped.
-        match pending.caller.is_closed() && !is_give_back(&pending.call) {
-            true => Ok(()),
-            false => self.replica.handle(Event::Call(pending), now),
-        }
     }
 
     fn handle(&mut self, event: Event<ReplySender>) -> Result<(), Fatal> {
@@ -219,36 +218,32 @@ impl Driver {
         Ok(())
     }
 
-    /// Flushes and settles the replica, and performs its effects. Returns whether it has ended.
+    /// Proposes, sends and applies. Returns whether the replica has ended.
     async fn flush(&mut self) -> Result<bool, Fatal> {
-        let mut is_stopped = false;
-        // A grant that found no caller is given back, by another round.
-        loop {
-            let mut undelivered = Vec::new();
-            for effect in self.replica.flush(clock::read())? {
-                is_stopped |= self.effects.perform(effect, &mut undelivered)?;
-            }
-            if self.replica.has_committed() {
-                // Yields so that messages leave now: nothing else runs on this thread while entries are applied. The status comes
-                // first: a client that has its reply should not find the previous leader in it.
-                self.effects.publish_changes(&self.replica, &self.inbox.status);
-                tokio::task::yield_now().await;
-            }
-            let now = clock::read();
-            while self.replica.apply_part(now, APPLIED_AT_ONCE_BYTES)? {
-                tokio::task::yield_now().await;
-            }
-            for effect in self.replica.apply_all(now)? {
-                is_stopped |= self.effects.perform(effect, &mut undelivered)?;
-            }
-            if undelivered.is_empty() {
-                break;
-            }
-            for permit in undelivered {
-                self.replica.handle(Event::Undelivered(permit), clock::read())?;
-            }
+        let effects = self.replica.flush(clock::read())?;
+        let mut is_stopped = self.perform(effects)?;
+        if self.replica.has_committed() {
+            // Lets the messages leave now: nothing else runs on this thread while entries are applied.
+            tokio::task::yield_now().await;
         }
+        let now = clock::read();
+        while self.replica.apply_part(now, APPLIED_AT_ONCE_BYTES)? {
+            tokio::task::yield_now().await;
+        }
+        let effects = self.replica.apply_all(now)?;
+        is_stopped |= self.perform(effects)?;
+        Ok(is_stopped)
+    }
+
+    /// Returns whether the replica has ended.
+    fn perform(&mut self, effects: Vec<Effect<ReplySender>>) -> Result<bool, Fatal> {
+        let mut is_stopped = false;
+        for effect in effects {
+            is_stopped |= self.effects.perform(effect)?;
+        }
+        // The status goes first: a client that has its reply must not find the previous leader or tokens in it.
         self.effects.publish_changes(&self.replica, &self.inbox.status);
+        self.effects.replies.send();
         Ok(is_stopped)
     }
 
@@ -259,8 +254,13 @@ impl Driver {
     }
 }
 
-fn is_give_back(call: &Call) -> bool {
-    matches!(call, Call::Command { command: Command::GiveBack(_), .. })
+impl From<Abandoned> for Event<ReplySender> {
+    fn from(abandoned: Abandoned) -> Event<ReplySender> {
+        match abandoned {
+            Abandoned::Call(number) => Event::Cancelled(number),
+            Abandoned::Permit(permit) => Event::Undelivered(permit),
+        }
+    }
 }
 
 async fn shutdown_requested(shutdown: &mut Option<oneshot::Receiver<()>>) -> Wakeup {

@@ -68,6 +68,7 @@ pub fn start(
         effects: Effects::new(data_dir.identity().node, peers, batches, snapshots, reports, planner, metrics),
         replica,
         inbox,
+        calls: Vec::new(),
         stored,
         shutdown: Some(shutdown_requested),
         ticker,

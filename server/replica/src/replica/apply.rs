@@ -149,13 +149,15 @@ impl<C> Replica<C> {
         }
         self.effects.reserve(answers.len());
         // Boxed, because from here on an answer is moved many times.
-        for (mut answer, command) in answers.drain(..).zip(proposal.callers) {
-            if let Some(command) = command {
-                if let Some(permit) = command.released_again {
-                    answer = self.releases.reply_to_repetition(permit, answer);
-                }
-                self.finish_command(Box::new(answer), command, now);
+        let commands = proposal.entry.commands.into_iter().zip(proposal.calls);
+        for (mut answer, (command, call)) in answers.drain(..).zip(commands) {
+            let Some(call) = call else { continue };
+            if let Command::Release(release) = &command
+                && call.is_retry
+            {
+                answer = self.releases.reply_to_repetition(release.permit, answer);
             }
+            self.finish_command(command, call, Box::new(answer), now);
         }
         for (registered, caller) in registered.into_iter().zip(proposal.registration_callers) {
             if let Some(caller) = caller {

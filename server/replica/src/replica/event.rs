@@ -8,7 +8,7 @@ use tollgate_limiter::{Acquire, CallOutcome, CircuitChange, Command, Label, Nano
 use crate::storage::WriteBatch;
 
 use super::super::{
-    call::{CallNumber, PendingCall, ReplicaError, Reply, WorkReport},
+    call::{Call, CallNumber, OpenCall, ReplicaError, Reply, WorkReport},
     handle::PeerEvent,
     machine::Machine,
     members::Members,
@@ -19,7 +19,7 @@ use super::{Planning, packing::named};
 #[derive(Debug)]
 pub enum Event<C> {
     /// A call has arrived.
-    Call(PendingCall<C>),
+    Call(Call, OpenCall<C>),
     /// The caller does not wait for the reply to this call any more.
     Cancelled(CallNumber),
     /// The transport reports something.
@@ -149,11 +149,9 @@ impl About {
     }
 
     /// What this command is about.
-    pub(super) fn of(command: &Command) -> About {
+    pub(super) fn of(command: Command) -> About {
         match command {
-            Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } => {
-                About::Acquire(acquire.clone())
-            }
+            Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } => About::Acquire(acquire),
             _ => About::Other,
         }
     }

@@ -13,17 +13,17 @@ use crate::clock::ClockReading;
 
 use super::{
     super::{
-        call::{Call, MemberChange, MemberRefusal, PendingCall, ReplicaError, Reply},
+        call::{Call, MemberChange, MemberRefusal, OpenCall, ReplicaError, Reply},
         entry::{Entry, Registration},
         handle::OVERLOADED_RETRY_AFTER,
         members::{Incarnation, NodeId},
     },
-    About, Replica,
+    Replica,
     in_flight::CommandsByResource,
     membership::{PendingChange, RequestedRemoval},
-    packing::{CommandCaller, Draft, Queued},
+    packing::Draft,
     reads::{Read, Reads},
-    waiters::{Patience, Waiters, WaitingCaller},
+    waiters::Waiters,
 };
 
 /// Queued commands and queries; beyond it, calls wait at the handle.
@@ -48,7 +48,8 @@ pub(super) struct Leadership<C> {
     pub reads: Reads<C>,
     pub change: Option<PendingChange<C>>,
     pub removal: Option<RequestedRemoval<C>>,
-    pub queue: VecDeque<Queued<C>>,
+    /// The commands for the next entries, with their calls. The leader's own commands have none.
+    pub queue: VecDeque<(Command, Option<OpenCall<C>>)>,
     pub waiters: Waiters<C>,
     pub proposals: VecDeque<Proposal<C>>,
     pub registrations: Vec<(Registration, Option<C>)>,
@@ -62,8 +63,8 @@ pub(super) struct Proposal<C> {
     /// The entry itself, so that it can be applied without decoding its bytes in the log.
     pub entry: Entry,
     pub proposed_at: Nanos,
-    /// The caller of each command.
-    pub callers: Vec<Option<CommandCaller<C>>>,
+    /// The call of each command.
+    pub calls: Vec<Option<OpenCall<C>>>,
     /// What it does to resources.
     pub claims: CommandsByResource,
     /// The caller of each registration.
@@ -111,23 +112,22 @@ impl<C> Leadership<C> {
 
 impl<C> Replica<C> {
     /// A call has arrived. It is queued or refused; nothing is proposed yet.
-    pub(super) fn handle_call(&mut self, pending: PendingCall<C>, now: ClockReading) {
-        let PendingCall { number, call, caller } = pending;
+    pub(super) fn handle_call(&mut self, call: Call, mut open: OpenCall<C>, now: ClockReading) {
         if let Some(reply) = self.reply_from_here(&call) {
-            return self.reply(caller, Ok(reply));
+            return self.reply(open.caller, Ok(reply));
         }
         if call.counts_work() {
-            return self.count_work(call, caller, now.wall);
+            return self.count_work(call, open.caller, now.wall);
         }
         if let Err(refusal) = self.check_is_understood(&call) {
-            return self.reply(caller, Err(refusal));
+            return self.reply(open.caller, Err(refusal));
         }
         if self.is_shutting_down {
-            return self.reply(caller, Err(ReplicaError::ShuttingDown));
+            return self.reply(open.caller, Err(ReplicaError::ShuttingDown));
         }
         if !self.is_serving() {
             let leader = self.known_leader();
-            return self.reply(caller, Err(ReplicaError::NotLeader { leader }));
+            return self.reply(open.caller, Err(ReplicaError::NotLeader { leader }));
         }
         let (allowed, token) = match call {
             Call::OfToken { token, call } => (self.allow(token, *call, now.wall), Some(token)),
@@ -137,41 +137,45 @@ impl<C> Replica<C> {
         let Some(leadership) = &mut self.leadership else { return };
         let call = match allowed {
             Ok(call) => call,
-            Err(refused) => return leadership.reads.queue(Read::Refused(refused), caller),
+            Err(refused) => return leadership.reads.queue(Read::Refused(refused), open.caller),
         };
         match call {
-            Call::Query(query) => leadership.reads.queue(Read::Query(query), caller),
+            Call::Query(query) => leadership.reads.queue(Read::Query(query), open.caller),
             // A handover writes nothing here, and helps when the disk is full.
-            Call::TransferLeadership(to) => self.transfer_leadership(to, caller),
-            _ if self.disk_is_low => self.reply(caller, Err(ReplicaError::StorageFull)),
+            Call::TransferLeadership(to) => self.transfer_leadership(to, open.caller),
+            _ if self.disk_is_low => self.reply(open.caller, Err(ReplicaError::StorageFull)),
             Call::Command { command: Command::Release(release), .. }
                 if seeded_bug!("release-answered-on-arrival") =>
             {
-                leadership.queue.push_back(Queued::of_the_leader(Command::Release(release)));
+                leadership.queue.push_back((Command::Release(release), None));
                 let answer = Ok(tollgate_limiter::CommandOutcome::Released(Nanos::ZERO));
-                self.reply(caller, Ok(Reply::Command { result: Box::new(answer), waited: Nanos::ZERO }));
+                self.reply(open.caller, Ok(Reply::Command { result: Box::new(answer), waited: Nanos::ZERO }));
             }
             Call::Command { command, attempt, wait } => {
-                let patience = wait.map(|wait| Patience::begin(wait, now.monotonic));
-                if patience.is_some() {
-                    leadership.waiters.expect(number, token);
+                (open.token, open.is_retry) = (token, attempt > 1);
+                if let Some(wait) = wait {
+                    open.begin_wait(wait, now.monotonic);
+                    leadership.waiters.expect(open.number, token);
                 }
-                let caller = Some(WaitingCaller { reply_to: caller, number, patience, token });
-                leadership.queue.push_back(Queued { command, attempt, caller });
+                leadership.queue.push_back((command, Some(open)));
             }
             // The call of a token was taken out of it, and work was counted.
-            Call::OfToken { .. } | Call::CountWork(_) => self.reply(caller, Err(ReplicaError::TokenEnded)),
-            Call::AddMember(member) => self.add_member(member, caller),
-            Call::MoveMember(member) => self.move_member(member, caller),
-            Call::RemoveMember(id) => self.remove_member(id, caller),
-            Call::RegisterIncarnation { id, incarnation } => self.register(id, incarnation, Some(caller)),
+            Call::OfToken { .. } | Call::CountWork(_) => {
+                self.reply(open.caller, Err(ReplicaError::TokenEnded))
+            }
+            Call::AddMember(member) => self.add_member(member, open.caller),
+            Call::MoveMember(member) => self.move_member(member, open.caller),
+            Call::RemoveMember(id) => self.remove_member(id, open.caller),
+            Call::RegisterIncarnation { id, incarnation } => {
+                self.register(id, incarnation, Some(open.caller))
+            }
         }
     }
 
     /// A grant found no caller: it is given back through the log.
     pub(super) fn give_back(&mut self, permit: PermitId) {
         if let Some(leadership) = &mut self.leadership {
-            leadership.queue.push_back(Queued::of_the_leader(Command::GiveBack(permit)));
+            leadership.queue.push_back((Command::GiveBack(permit), None));
         }
     }
 
@@ -201,11 +205,11 @@ impl<C> Replica<C> {
 
     /// Proposes a draft as of this moment, with the registrations that wait, unless there is nothing to propose.
     pub(super) fn propose_entry(&mut self, draft: Draft<C>, moment: QueueTime, wall_at_most: WallTime) {
-        let Draft { mut entry, callers, claims, .. } = draft;
+        let Draft { mut entry, calls, claims, .. } = draft;
         let (rules, stamp) = (self.common_rules(), moment.stamp);
         entry.record_queue_lengths(self.queue_lengths_due(rules, stamp.cluster));
         let Some(leadership) = &mut self.leadership else { return };
-        if callers.is_empty() && leadership.registrations.is_empty() && !leadership.needs_entry {
+        if calls.is_empty() && leadership.registrations.is_empty() && !leadership.needs_entry {
             return;
         }
         leadership.needs_entry = false;
@@ -217,14 +221,14 @@ impl<C> Replica<C> {
                 index: self.node.raft.raft_log.last_index(),
                 entry,
                 proposed_at: moment.monotonic,
-                callers,
+                calls,
                 claims,
                 registration_callers,
             }),
             // Too much is uncommitted: the quorum is slow, or lost.
             Err(error) => {
                 tracing::debug!("proposal dropped: {error}");
-                self.drop_proposal(callers, &claims, registration_callers, moment);
+                self.drop_proposal(entry, calls, &claims, registration_callers, moment);
             }
         }
     }
@@ -238,11 +242,12 @@ impl<C> Replica<C> {
             || (uncommitted >= ENTRIES_OPEN_MAX && queued < COMMANDS_BATCHED)
     }
 
-    /// The proposal was dropped. Requests that may wait return to the queue. The others are refused, which leaves room for the
-    /// requests after them.
+    /// Raft has dropped the proposal. Requests that may wait return to the waiting queue. Permits that are given back go into the
+    /// next entry, because nobody would send them again. The other calls are refused.
     fn drop_proposal(
         &mut self,
-        callers: Vec<Option<CommandCaller<C>>>,
+        entry: Entry,
+        calls: Vec<Option<OpenCall<C>>>,
         claims: &CommandsByResource,
         registration_callers: Vec<Option<C>>,
         moment: QueueTime,
@@ -251,17 +256,21 @@ impl<C> Replica<C> {
             claims.resources().for_each(|resource| leadership.waiters.queue.touched(resource));
         }
         let mut refused: Vec<C> = registration_callers.into_iter().flatten().collect();
-        for CommandCaller { caller, about, .. } in callers.into_iter().flatten() {
-            match about {
-                About::Acquire(acquire) if caller.is_patient(moment.monotonic) => {
-                    self.requeue(acquire, caller, moment);
+        for (command, call) in entry.commands.into_iter().zip(calls) {
+            match (command, call) {
+                (Command::GiveBack(permit), None) => self.give_back(permit),
+                (Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. }, Some(call))
+                    if call.is_patient(moment.monotonic) =>
+                {
+                    self.requeue(acquire, call, moment);
                 }
-                _ => {
+                (_, Some(call)) => {
                     if let Some(leadership) = &mut self.leadership {
-                        leadership.waiters.forget(&caller);
+                        leadership.waiters.forget(&call);
                     }
-                    refused.push(caller.reply_to);
+                    refused.push(call.caller);
                 }
+                (_, None) => {}
             }
         }
         for caller in refused {
@@ -335,7 +344,7 @@ impl<C> Replica<C> {
 
     pub(super) fn end_leadership(&mut self, lost: Leadership<C>) {
         let leader = self.known_leader();
-        let not_proposed = lost.queue.into_iter().filter_map(|queued| Some(queued.caller?.reply_to));
+        let not_proposed = lost.queue.into_iter().filter_map(|(_, call)| Some(call?.caller));
         let not_proposed = not_proposed.chain(lost.waiters.into_callers());
         let not_proposed = not_proposed.chain(lost.reads.into_callers());
         let not_proposed = not_proposed.chain(lost.removal.map(|removal| removal.caller));
@@ -344,8 +353,8 @@ impl<C> Replica<C> {
         for caller in not_proposed {
             self.reply(caller, Err(ReplicaError::NotLeader { leader }));
         }
-        for Proposal { callers, registration_callers, .. } in lost.proposals {
-            let callers = callers.into_iter().flatten().map(|command| command.caller.reply_to);
+        for Proposal { calls, registration_callers, .. } in lost.proposals {
+            let callers = calls.into_iter().flatten().map(|call| call.caller);
             for caller in callers.chain(registration_callers.into_iter().flatten()) {
                 let refusal = match seeded_bug!("unknown-is-told-as-definite") {
                     true => ReplicaError::NotLeader { leader },

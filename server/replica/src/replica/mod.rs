@@ -229,7 +229,7 @@ impl<C> Replica<C> {
     pub fn handle(&mut self, event: Event<C>, now: ClockReading) -> Result<(), Fatal> {
         debug_assert!(self.committed.is_empty(), "what was put aside is settled first");
         match event {
-            Event::Call(pending) => self.handle_call(pending, now),
+            Event::Call(call, open) => self.handle_call(call, open, now),
             Event::Cancelled(number) => self.cancel(number, now),
             Event::Peer(event) => self.handle_peer_event(event, now)?,
             Event::Persisted(number) => self.persisted(number),

@@ -3,17 +3,17 @@
 use std::{
     cell::Cell,
     collections::{BTreeSet, VecDeque},
+    sync::Arc,
 };
 
-use tollgate_limiter::{Nanos, ResourceName, TokenId, seeded_bug};
+use tollgate_limiter::{Acquire, Nanos, ResourceName, TokenId, seeded_bug};
 use tollgate_queue::{QueueTime, Turn, WaitingQueue};
 
 use super::{
-    super::call::{CallNumber, Wait},
+    super::call::{CallNumber, OpenCall},
     in_flight::InFlight,
     leadership::Leadership,
     open_requests::OpenRequests,
-    packing::Request,
 };
 
 /// At least this passes between two checks for turns that come due with time. What an event changes is checked at once.
@@ -21,55 +21,6 @@ const CHECK_INTERVAL: Nanos = Nanos::from_millis(1);
 
 /// How long after the election the waiters of the previous leader have to come again.
 pub(super) const RETURN_GRACE: Nanos = Nanos::from_millis(200);
-
-/// How long a request has waited, and until when it may wait, by this node's monotonic clock.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
-    arrived_at: Nanos,
-    // How long it had waited at earlier tries.
-    before: Nanos,
-    ends_at: Nanos,
-}
-
-impl Patience {
-    /// The patience of a request that has just arrived.
-    pub fn begin(wait: Wait, now: Nanos) -> Patience {
-        Patience { arrived_at: now, before: wait.before(), ends_at: now + wait.left() }
-    }
-}
-
-/// The caller of a command, and how long it may wait.
-pub(super) struct WaitingCaller<C> {
-    pub reply_to: C,
-    pub number: CallNumber,
-    /// `None`: it gets a reply as soon as possible.
-    pub patience: Option<Patience>,
-    /// The token with which it came. It may be revoked while the request waits.
-    pub token: Option<TokenId>,
-}
-
-impl<C> WaitingCaller<C> {
-    /// Whether it may wait longer.
-    pub fn is_patient(&self, now: Nanos) -> bool {
-        self.patience.is_some_and(|patience| patience.ends_at > now)
-    }
-
-    /// How long it had waited when it arrived here.
-    pub fn waited_before(&self) -> Nanos {
-        self.patience.map_or(Nanos::ZERO, |patience| patience.before)
-    }
-
-    /// How long it has waited by now.
-    pub fn waited(&self, now: Nanos) -> Nanos {
-        self.patience
-            .map_or(Nanos::ZERO, |patience| patience.before + now.saturating_sub(patience.arrived_at))
-    }
-
-    /// How much longer it may wait.
-    pub fn patience_left(&self, now: Nanos) -> Nanos {
-        self.patience.map_or(Nanos::ZERO, |patience| patience.ends_at.saturating_sub(now))
-    }
-}
 
 /// The waiters of the previous leader, on their way to this one.
 #[derive(Default)]
@@ -95,10 +46,10 @@ impl Returning {
 
 /// The waiting requests, in one term of this node as the leader.
 pub(super) struct Waiters<C> {
-    pub queue: WaitingQueue<WaitingCaller<C>>,
+    pub queue: WaitingQueue<OpenCall<C>>,
     pub open: OpenRequests,
     /// Retries, each with the entry that must be applied before it can be decided.
-    retries: VecDeque<(u64, Request<C>)>,
+    retries: VecDeque<(u64, Arc<Acquire>, OpenCall<C>)>,
     pub returning: Returning,
     // When the queue was last checked for turns.
     checked_at: Nanos,
@@ -137,14 +88,14 @@ impl<C> Waiters<C> {
     }
 
     /// Whether the caller still wants the reply. Only the cancellation of requests that may wait is reported here.
-    pub fn is_expected(&self, caller: &WaitingCaller<C>) -> bool {
-        caller.patience.is_none() || self.open.contains(caller.number)
+    pub fn is_expected(&self, call: &OpenCall<C>) -> bool {
+        !call.may_wait() || self.open.contains(call.number)
     }
 
     /// The caller gets its reply.
-    pub fn forget(&mut self, caller: &WaitingCaller<C>) {
-        if caller.patience.is_some() {
-            self.open.remove(caller.number);
+    pub fn forget(&mut self, call: &OpenCall<C>) {
+        if call.may_wait() {
+            self.open.remove(call.number);
         }
     }
 
@@ -165,7 +116,7 @@ impl<C> Waiters<C> {
         moment: QueueTime,
         most: usize,
         in_flight: &InFlight<C>,
-    ) -> Vec<Turn<WaitingCaller<C>>> {
+    ) -> Vec<Turn<OpenCall<C>>> {
         let now = moment.monotonic;
         self.needs_check = false;
         if !self.needs_turns(now) {
@@ -190,7 +141,7 @@ impl<C> Waiters<C> {
         moment: QueueTime,
         most: usize,
         in_flight: &InFlight<C>,
-    ) -> Vec<Turn<WaitingCaller<C>>> {
+    ) -> Vec<Turn<OpenCall<C>>> {
         if !self.needs_turns(moment.monotonic) {
             return Vec::new();
         }
@@ -212,14 +163,14 @@ impl<C> Waiters<C> {
     }
 
     /// Keeps a retry until the entry `after` is applied.
-    pub fn hold_retry(&mut self, request: Request<C>, after: u64) {
-        self.retries.push_back((after, request));
+    pub fn hold_retry(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, after: u64) {
+        self.retries.push_back((after, acquire, call));
     }
 
     /// The callers of all requests that are in the queue, or are held as retries.
     pub fn into_callers(self) -> impl Iterator<Item = C> {
-        let retries = self.retries.into_iter().map(|(_, request)| request.caller.reply_to);
-        retries.chain(self.queue.into_waiters().map(|waiter| waiter.caller.reply_to))
+        let retries = self.retries.into_iter().map(|(_, _, call)| call.caller);
+        retries.chain(self.queue.into_waiters().map(|waiter| waiter.caller.caller))
     }
 
     /// When to check for turns, if nothing happens before.
@@ -236,9 +187,9 @@ impl<C> Waiters<C> {
 
 impl<C> Leadership<C> {
     /// The next retry that can be decided: everything that was proposed before it arrived is applied, or was dropped.
-    pub fn take_retry(&mut self, applied: u64) -> Option<Request<C>> {
+    pub fn take_retry(&mut self, applied: u64) -> Option<(Arc<Acquire>, OpenCall<C>)> {
         let has_settled = |after| after <= applied || self.proposals.is_empty();
-        self.waiters.retries.front().filter(|(after, _)| has_settled(*after))?;
-        self.waiters.retries.pop_front().map(|(_, request)| request)
+        self.waiters.retries.front().filter(|(after, ..)| has_settled(*after))?;
+        self.waiters.retries.pop_front().map(|(_, acquire, call)| (acquire, call))
     }
 }

@@ -25,14 +25,13 @@ use crate::clock::ClockReading;
 
 use super::{
     super::{
-        call::{CallNumber, FullQueue, ReplicaError},
+        call::{CallNumber, FullQueue, OpenCall, ReplicaError},
         entry::Entry,
     },
     About, Effect, Replica,
     in_flight::InFlight,
     leadership::Leadership,
-    packing::{CommandCaller, Draft, Request, named},
-    waiters::WaitingCaller,
+    packing::{Draft, named},
 };
 
 /// Waiting requests whose turn comes in one entry, at most; the others' turn comes in the next one.
@@ -65,23 +64,21 @@ impl<C> Replica<C> {
         if let Some(place) = waiters.open.remove(number)
             && let Some(waiter) = waiters.queue.leave(place)
         {
-            let after = waiter.caller.waited(now.monotonic);
+            let after = waiter.caller.waited_by(now.monotonic);
             self.effects.push(Effect::GaveUp { after });
         }
     }
 
     /// Adds a request to the waiting queue, or refuses it if the queue is full.
-    pub(super) fn enter(&mut self, request: Request<C>, moment: QueueTime) {
+    pub(super) fn enter(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, moment: QueueTime) {
         let Some(leadership) = &mut self.leadership else { return };
         let Leadership { waiters, .. } = leadership;
-        let Request { acquire, caller, .. } = request;
-        let waited_for = caller.waited(moment.monotonic);
-        if !caller.waited_before().is_zero() {
+        if call.has_waited_before() {
             waiters.returning.arrive(named(&acquire), moment.monotonic);
         }
-        let (number, token) = (caller.patience.map(|_| caller.number), caller.token);
-        let patience = caller.patience_left(moment.monotonic);
-        let waiter = Waiter { acquire, waited_for, patience, caller };
+        let (number, token) = (call.may_wait().then_some(call.number), call.token);
+        let (waited_for, patience) = (call.waited_by(moment.monotonic), call.patience_left(moment.monotonic));
+        let waiter = Waiter { acquire, waited_for, patience, caller: call };
         match waiters.queue.enter(waiter, self.machine.limiter(), moment) {
             Ok(place) => {
                 if let Some(number) = number {
@@ -89,11 +86,11 @@ impl<C> Replica<C> {
                 }
             }
             Err(Full { waiter, bound }) => {
-                let Waiter { acquire, caller, .. } = waiter;
-                waiters.forget(&caller);
+                let Waiter { acquire, caller: call, .. } = waiter;
+                waiters.forget(&call);
                 let about = About::Acquire(acquire);
                 let result = Err(refuse(bound));
-                self.effects.push(Effect::Reply { caller: caller.reply_to, result, about });
+                self.effects.push(Effect::Reply { caller: call.caller, result, about });
             }
         }
     }
@@ -147,12 +144,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn turns(
-        &mut self,
-        moment: QueueTime,
-        most: usize,
-        draft: Option<&Draft<C>>,
-    ) -> Vec<Turn<WaitingCaller<C>>> {
+    fn turns(&mut self, moment: QueueTime, most: usize, draft: Option<&Draft<C>>) -> Vec<Turn<OpenCall<C>>> {
         let Some(Leadership { waiters, proposals, .. }) = &mut self.leadership else { return Vec::new() };
         let limiter = self.machine.limiter();
         let in_flight = InFlight { limiter, proposals, draft: draft.map(|draft| (draft, moment.stamp)) };
@@ -178,62 +170,62 @@ impl<C> Replica<C> {
 
     fn propose_waiter(
         &mut self,
-        waiter: Waiter<WaitingCaller<C>>,
+        waiter: Waiter<OpenCall<C>>,
         alternative: u32,
         moment: QueueTime,
         draft: &mut Draft<C>,
     ) {
-        let Waiter { acquire, caller, .. } = waiter;
-        if caller.token.is_some_and(|token| self.valid_token(token, moment.stamp.wall).is_none()) {
-            return self.refuse_revoked(&acquire, caller);
+        let Waiter { acquire, caller: mut call, .. } = waiter;
+        if call.token.is_some_and(|token| self.valid_token(token, moment.stamp.wall).is_none()) {
+            return self.refuse_revoked(&acquire, call);
         }
         if let Some(leadership) = &mut self.leadership
-            && caller.patience.is_some()
+            && call.may_wait()
         {
-            leadership.waiters.expect(caller.number, caller.token);
+            leadership.waiters.expect(call.number, call.token);
         }
-        let waited = caller.waited(moment.monotonic);
+        call.waited = call.waited_by(moment.monotonic);
         let alternative = Some(alternative).filter(|_| !acquire.alternatives.is_empty());
-        draft.push_acquire(acquire, alternative, waited, caller);
+        draft.push_acquire(acquire, alternative, call);
     }
 
-    /// The turn goes to the next one.
-    fn refuse_revoked(&mut self, acquire: &Acquire, caller: WaitingCaller<C>) {
+    /// Refuses a request whose token has ended. The turn goes to the next request.
+    fn refuse_revoked(&mut self, acquire: &Acquire, call: OpenCall<C>) {
         if let Some(Leadership { waiters, .. }) = &mut self.leadership {
-            waiters.forget(&caller);
+            waiters.forget(&call);
             named(acquire).for_each(|resource| waiters.queue.touched(resource));
         }
-        self.reply(caller.reply_to, Err(ReplicaError::TokenEnded));
+        self.reply(call.caller, Err(ReplicaError::TokenEnded));
     }
 
-    fn end_wait(&mut self, waiter: Waiter<WaitingCaller<C>>, answer: CommandResult, moment: QueueTime) {
-        let Waiter { acquire, caller, .. } = waiter;
-        let waited = caller.waited(moment.monotonic);
-        self.send_answer(caller, Box::new(answer), waited, About::Acquire(acquire));
+    fn end_wait(&mut self, waiter: Waiter<OpenCall<C>>, answer: CommandResult, moment: QueueTime) {
+        let Waiter { acquire, caller: mut call, .. } = waiter;
+        call.waited = call.waited_by(moment.monotonic);
+        self.send_answer(call, Box::new(answer), About::Acquire(acquire));
     }
 
-    /// A command of this leader was applied: replies with the answer. An earlier entry of the log may have taken the room that
-    /// the state had for a request: if that request may wait, it returns to its place in the queue.
+    /// Replies to a command of this leader that was applied. An earlier entry may have taken the room that the state had for a
+    /// request: if that request may wait, it returns to its place in the queue.
     pub(super) fn finish_command(
         &mut self,
+        command: Command,
+        call: OpenCall<C>,
         answer: Box<CommandResult>,
-        command: CommandCaller<C>,
         now: ClockReading,
     ) {
-        let CommandCaller { about, waited, caller, .. } = command;
-        match (&*answer, about) {
-            (Ok(CommandOutcome::Denied(_)), About::Acquire(acquire)) if caller.is_patient(now.monotonic) => {
+        match (&*answer, About::of(command)) {
+            (Ok(CommandOutcome::Denied(_)), About::Acquire(acquire)) if call.is_patient(now.monotonic) => {
                 let moment = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
-                self.requeue(acquire, caller, moment);
+                self.requeue(acquire, call, moment);
             }
-            (_, about) => self.send_answer(caller, answer, waited, about),
+            (_, about) => self.send_answer(call, answer, about),
         }
     }
 
-    /// A request was proposed in vain: it waits again, unless it was cancelled.
-    pub(super) fn requeue(&mut self, acquire: Arc<Acquire>, caller: WaitingCaller<C>, moment: QueueTime) {
-        if self.leadership.as_ref().is_some_and(|leadership| leadership.waiters.is_expected(&caller)) {
-            self.enter(Request { acquire, attempt: 0, caller }, moment);
+    /// Lets a request that was proposed in vain wait again, unless its client has cancelled it.
+    pub(super) fn requeue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, moment: QueueTime) {
+        if self.leadership.as_ref().is_some_and(|leadership| leadership.waiters.is_expected(&call)) {
+            self.enter(acquire, call, moment);
         }
     }
 

@@ -140,6 +140,7 @@ async fn cancelling_a_call_that_is_tried_again_aborts_the_second_try() {
     replies.try_again(0, handle.clone());
     assert!(replies.cancel(0));
     assert!(handle.is_aborted());
+    assert!(!replies.cancel(0), "it is cancelled once");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tollgate_limiter::{Label, LogVersion, Nanos, PermitId, Stamp, WallTime};
 use tollgate_replica::{
-    call::{Call, PendingCall, ReplicaError, Reply},
+    call::{Call, OpenCall, ReplicaError, Reply},
     clock::ClockReading,
     fatal::Fatal,
     handle::PeerEvent,
@@ -232,7 +232,7 @@ impl Cluster {
     pub fn call(&mut self, id: NodeId, call: Call) -> CallNumber {
         self.calls += 1;
         let number = self.calls;
-        self.handle(id, Event::Call(PendingCall { number, call, caller: number }));
+        self.handle(id, Event::Call(call, OpenCall::new(number, number)));
         number
     }
 

@@ -13,7 +13,7 @@ use tollgate_limiter::{
 use tollgate_proto::v1;
 use tollgate_replica::call::{Call, Wait};
 
-use super::{alternatives::alternatives, coalesce::coalesce_key, decision::RequestContext};
+use super::{alternatives::alternatives, coalesce::coalesce_key};
 use crate::bearer;
 
 /// Entries of `amounts`, at most.
@@ -32,13 +32,13 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Parses and checks a request. Returns what the response needs of it, and the call to the replica. The request waits in
+    /// Parses and checks a request. The request waits in
     /// the queue for `queue_wait_max` at most, even if it asks for more.
     pub fn read(
         &mut self,
         mut request: v1::AcquirePermitRequest,
         queue_wait_max: Duration,
-    ) -> Result<(RequestContext, Call), Invalid> {
+    ) -> Result<Call, Invalid> {
         let mut fields = Fields::default();
         let (attempt, wait) = (request.attempt, wait(&mut fields, &request, queue_wait_max));
         let request_id = match mem::take(&mut request.request_id).as_str() {
@@ -61,16 +61,12 @@ impl Reader {
             });
             acquire = Arc::new(Acquire { request_id, ..Acquire::clone(&acquire) });
         }
-        let context = RequestContext::of(&acquire);
-        Ok((context, Call::Command { command: Command::Acquire(acquire), attempt, wait }))
+        Ok(Call::Command { command: Command::Acquire(acquire), attempt, wait })
     }
 }
 
 /// Parses and checks a single request: see [`Reader::read`].
-pub fn call(
-    request: v1::AcquirePermitRequest,
-    queue_wait_max: Duration,
-) -> Result<(RequestContext, Call), Invalid> {
+pub fn call(request: v1::AcquirePermitRequest, queue_wait_max: Duration) -> Result<Call, Invalid> {
     Reader::default().read(request, queue_wait_max)
 }
 

@@ -1,53 +1,28 @@
 //! Converts the limiter's decisions on permits into responses.
 
-use std::sync::Arc;
-
 use tollgate_definitions::message::{call_scope, circuit, duration, pace, pause, refusal_reason};
 use tollgate_limiter::{
     Acquire, BudgetCause, CommandError, CommandOutcome, CommandResult, Denial, DenialReason, ExhaustedLimit,
     Grant, LimitUsage, Nanos, ResourceName, Slot,
 };
 use tollgate_proto::v1;
-use tollgate_replica::call::{FullQueue, ReplicaError, Reply};
+use tollgate_replica::call::{Call, FullQueue, ReplicaError, Reply};
 
 use super::{coalesce::shared, permit::permit_id};
 use crate::status::Failure;
 
-/// What is kept of a request until it is decided, because its response repeats it.
-pub struct RequestContext {
-    acquire: Arc<Acquire>,
+/// The error of a waiting request that the node cancels because it shuts down. If the leader grants it nevertheless, the permit is
+/// given back; but a client that retries with its own request id may still get that grant.
+pub fn error_on_shutdown(call: &Call) -> ReplicaError {
+    if call.is_repeatable() { ReplicaError::OutcomeUnknown } else { ReplicaError::ShuttingDown }
 }
 
-impl RequestContext {
-    /// The context of a request.
-    pub fn of(acquire: &Arc<Acquire>) -> RequestContext {
-        RequestContext { acquire: acquire.clone() }
-    }
-
-    /// Whether the client gave a request id. An id that the node generates is not seen here: it is set later, on a copy.
-    fn has_id(&self) -> bool {
-        self.acquire.request_id.is_some()
-    }
-
-    /// The refusal of a request that the node cancels because it shuts down. If the request is granted nevertheless, the
-    /// permit is given back; but a client that retries with the same request id may still get that grant as the response.
-    pub fn refusal_on_shutdown(&self) -> ReplicaError {
-        if self.has_id() { ReplicaError::OutcomeUnknown } else { ReplicaError::ShuttingDown }
-    }
-
-    /// The resource that the request names.
-    pub fn resource(&self) -> &str {
-        self.resource_of(0)
-    }
-
-    /// The resource that a decision is about: 0 is the one that the request names, 1 its first alternative.
-    fn resource_of(&self, alternative: u32) -> &str {
-        let Acquire { resource, alternatives, .. } = &*self.acquire;
-        let other = (alternative as usize).checked_sub(1);
-        other
-            .map_or(Some(resource), |other| Some(&alternatives.get(other)?.resource))
-            .map_or("", ResourceName::as_str)
-    }
+/// The resource that a decision is about: 0 is the one that the request names, 1 its first alternative.
+fn resource_of(request: &Acquire, alternative: u32) -> String {
+    let other = (alternative as usize).checked_sub(1);
+    let resource =
+        other.map_or(Some(&request.resource), |other| Some(&request.alternatives.get(other)?.resource));
+    resource.map_or("", ResourceName::as_str).to_owned()
 }
 
 /// Whether a request is refused because its token has its share of what the request needs.
@@ -63,7 +38,7 @@ pub fn is_over_quota(reply: &Result<Reply, ReplicaError>) -> bool {
 
 /// The response to an acquire.
 pub fn acquired(
-    request: &RequestContext,
+    request: &Acquire,
     reply: Result<Reply, ReplicaError>,
 ) -> Result<v1::AcquirePermitResponse, Failure> {
     use v1::acquire_permit_response::Decision;
@@ -73,7 +48,7 @@ pub fn acquired(
         // By reference, not moved out of its box: this is the usual case, and a grant is large.
         Ok(CommandOutcome::Granted(ref grant)) => Decision::Granted(granted(request, grant, wire_waited)),
         Ok(CommandOutcome::Denied(denial)) => {
-            let resource = request.resource_of(denial.alternative).to_owned();
+            let resource = resource_of(request, denial.alternative);
             Decision::Denied(v1::DeniedPermit { resource, waited: wire_waited, ..denied(denial) })
         }
         Ok(CommandOutcome::Shared(result)) => Decision::Result(shared(result, waited)),
@@ -115,21 +90,17 @@ fn answer(reply: Reply) -> Result<(Box<CommandResult>, Nanos), Failure> {
     }
 }
 
-fn granted(
-    request: &RequestContext,
-    grant: &Grant,
-    waited: Option<prost_types::Duration>,
-) -> v1::GrantedPermit {
+fn granted(request: &Acquire, grant: &Grant, waited: Option<prost_types::Duration>) -> v1::GrantedPermit {
     v1::GrantedPermit {
         permit_id: permit_id(grant.permit),
-        resource: request.resource_of(grant.alternative).to_owned(),
+        resource: resource_of(request, grant.alternative),
         key: grant.key.as_str().to_owned(),
         use_within: grant.use_within.map(duration),
         lease: grant.lease.map(duration),
         slots: grant.slots.iter().map(slot).collect(),
         usage: grant.usage.iter().map(usage).collect(),
         // If the client gave no request id, it was not the client that retried, but the node, with an id that it generated.
-        replayed: grant.replayed && request.has_id(),
+        replayed: grant.replayed && request.request_id.is_some(),
         waited,
     }
 }

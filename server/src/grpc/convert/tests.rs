@@ -29,7 +29,7 @@ fn an_acquire_is_filled_with_its_defaults() {
     let request =
         v1::AcquirePermitRequest { resource: "vendor/account".into(), attempt: 3, ..Default::default() };
     let Ok(Call::Command { command: Command::Acquire(acquire), attempt, wait: None }) =
-        acquire::call(request, PATIENCE).map(|(_, call)| call)
+        acquire::call(request, PATIENCE)
     else {
         panic!("an acquire of just a resource is complete")
     };
@@ -62,8 +62,8 @@ fn requests_that_are_alike_share_what_they_were_read_as_and_no_more() {
     ];
     let mut reader = acquire::Reader::default();
     let read = requests.map(|request| {
-        let read = reader.read(request.clone(), PATIENCE).map(|(_, call)| call);
-        assert_eq!(read, acquire::call(request, PATIENCE).map(|(_, call)| call));
+        let read = reader.read(request.clone(), PATIENCE);
+        assert_eq!(read, acquire::call(request, PATIENCE));
         read
     });
     let acquire = |place: usize| match &read[place] {

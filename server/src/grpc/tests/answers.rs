@@ -123,7 +123,7 @@ async fn a_passed_deadline_says_that_the_outcome_is_open() {
     while rig.open.lock().is_empty() {
         tokio::task::yield_now().await;
     }
-    assert!(rig.open.lock()[0].caller.is_closed());
+    assert!(rig.open.lock()[0].1.caller.is_closed());
 }
 
 #[tokio::test]

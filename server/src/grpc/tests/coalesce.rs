@@ -143,8 +143,8 @@ async fn results_of_many_answers_do_not_exceed_what_clients_take_in_a_message() 
         tokio::task::yield_now().await;
     }
     // All at once: together they are 9.4 MiB, and a client takes 4.
-    for pending in rig.open.lock().drain(..) {
-        assert_eq!(pending.caller.send(shared(&pending.call).unwrap()), None);
+    for (call, pending) in rig.open.lock().drain(..) {
+        assert_eq!(pending.caller.send(shared(&call).unwrap()), None);
     }
     let mut answered = 0;
     while answered < CALLS {

@@ -127,7 +127,7 @@ async fn each_request_is_decided(
             Some(acquire_permit_result::Result::Response(_)) => false,
             None => return Err(TestCaseError::fail("a decision without content")),
         };
-        let alone = acquire::call(request, std::time::Duration::from_secs(10)).map(|(_, call)| call);
+        let alone = acquire::call(request, std::time::Duration::from_secs(10));
         prop_assert_eq!(is_refused, alone.is_err(), "{:?} alone, {:?} among others", alone, result);
     }
     Ok(())

@@ -32,7 +32,7 @@ use tollgate_limiter::{
 };
 use tollgate_proto::v1;
 use tollgate_replica::{
-    call::{Call, PendingCall, Query, ReplicaError, Reply},
+    call::{Call, OpenCall, Query, ReplicaError, Reply},
     handle::{Status, replica_handle},
     members::{Member, Members, NodeId},
     replies::{Replies, ReplySender},
@@ -62,7 +62,7 @@ pub(crate) struct Rig {
     pub(crate) node: Node,
     pub(crate) calls: Arc<Mutex<Vec<Call>>>,
     /// Calls to which the replica does not reply.
-    pub(crate) open: Arc<Mutex<Vec<PendingCall<ReplySender>>>>,
+    pub(crate) open: Arc<Mutex<Vec<(Call, OpenCall<ReplySender>)>>>,
     status: watch::Sender<Status>,
     tasks: [JoinHandle<()>; 2],
 }
@@ -121,12 +121,12 @@ impl Rig {
         let (calls, open) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
         let (received, unanswered) = (calls.clone(), open.clone());
         let played = tokio::spawn(async move {
-            while let Some(pending) = inbox.calls.recv().await {
-                received.lock().push(pending.call.clone());
-                match replica(&pending.call) {
+            while let Some((call, pending)) = inbox.calls.recv().await {
+                received.lock().push(call.clone());
+                match replica(&call) {
                     // A cancelled call does not get it.
                     Some(reply) => drop(pending.caller.send(reply)),
-                    None => unanswered.lock().push(pending),
+                    None => unanswered.lock().push((call, pending)),
                 }
             }
         });

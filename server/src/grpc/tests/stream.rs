@@ -74,7 +74,7 @@ async fn a_call_that_takes_too_long_fails_alone() {
     let timeout = Some(prost_types::Duration { seconds: 0, nanos: 50_000_000 });
     calls.send(message(vec![call(1, 1), v1::StreamCall { timeout, ..call(2, 2) }])).await.unwrap();
     assert_eq!(collect(&mut answers, 1).await, [(2, "OUTCOME_UNKNOWN ".to_owned())].into());
-    assert!(!rig.open.lock()[0].caller.is_closed());
+    assert!(!rig.open.lock()[0].1.caller.is_closed());
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn a_client_that_goes_away_cancels_its_calls() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     drop((calls, answers));
-    while !rig.open.lock().iter().all(|pending| pending.caller.is_closed()) {
+    while !rig.open.lock().iter().all(|(_, pending)| pending.caller.is_closed()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -127,11 +127,11 @@ async fn a_call_that_is_cancelled_ends_alone() {
     let cancelled = vec![2, 99];
     calls.send(v1::StreamPermitsRequest { calls: vec![], cancelled }).await.unwrap();
     let is_second = |call: &Call| matches!(call, Call::Command { command: Command::Acquire(acquire), .. } if acquire.cost == 2);
-    while !rig.open.lock().iter().any(|pending| is_second(&pending.call) && pending.caller.is_closed()) {
+    while !rig.open.lock().iter().any(|(call, pending)| is_second(call) && pending.caller.is_closed()) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    for pending in rig.open.lock().drain(..).filter(|pending| !pending.caller.is_closed()) {
-        assert_eq!(pending.caller.send(by_cost(&pending.call).unwrap()), None);
+    for (call, pending) in rig.open.lock().drain(..).filter(|(_, pending)| !pending.caller.is_closed()) {
+        assert_eq!(pending.caller.send(by_cost(&call).unwrap()), None);
     }
     drop(calls);
     let expected = [(1, "p0-1".to_owned()), (3, "p0-3".to_owned())];
@@ -160,7 +160,7 @@ async fn a_place_that_was_given_up_is_free_for_another() {
     while rig.open.lock().len() < 11_000 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let open = rig.open.lock().iter().filter(|pending| !pending.caller.is_closed()).count();
+    let open = rig.open.lock().iter().filter(|(_, pending)| !pending.caller.is_closed()).count();
     assert_eq!(open, 10_000);
 }
 
@@ -188,8 +188,8 @@ async fn a_node_that_stops_answers_what_is_open_and_says_so() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     rig.node.stopping.cancel();
-    let pending = rig.open.lock().remove(0);
-    assert_eq!(pending.caller.send(by_cost(&pending.call).unwrap()), None);
+    let (call, pending) = rig.open.lock().remove(0);
+    assert_eq!(pending.caller.send(by_cost(&call).unwrap()), None);
     assert_eq!(collect(&mut answers, 1).await, [(1, "p0-1".to_owned())].into());
     let status = answers.message().await.unwrap_err();
     assert_eq!(status.get_error_details().error_info().unwrap().reason, "SHUTTING_DOWN");

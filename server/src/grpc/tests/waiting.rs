@@ -219,7 +219,7 @@ async fn those_who_wait_on_a_stream_do_not_keep_a_node_from_stopping() {
         })
         .collect();
     assert_eq!(errors, [(2, "SHUTTING_DOWN".to_owned()), (3, "OUTCOME_UNKNOWN".to_owned())]);
-    assert!(rig.open.lock().iter().all(|pending| pending.caller.is_closed()));
+    assert!(rig.open.lock().iter().all(|(_, pending)| pending.caller.is_closed()));
 }
 
 /// Its permits count from their grant: what waits for the rest of the batch goes stale.

@@ -11,12 +11,12 @@ use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use serde_json::json;
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tollgate_proto::v1;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
-use crate::{http::rpc::enveloped, ports};
+use crate::{http::rpc::enveloped, ports, threads::Threads};
 
 const PATH: &str = "/tollgate.v1.PermitService/StreamPermits";
 const STREAM_JSON: &str = "application/connect+json";
@@ -34,8 +34,18 @@ impl Served {
         let address = listener.local_addr().unwrap();
         let services = services(rig.node.clone());
         let serving = async move {
-            let never = std::future::pending();
-            ports::serve(ports::CLIENTS, listener, None, services, Counter::default(), never).await.unwrap();
+            let (listener, never) = (listener.into_std().unwrap(), CancellationToken::new());
+            ports::serve(
+                ports::CLIENTS,
+                listener,
+                None,
+                services,
+                Threads::current(),
+                Counter::default(),
+                never,
+            )
+            .await
+            .unwrap();
         };
         let port = AbortOnDropHandle::new(tokio::spawn(serving));
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
@@ -172,7 +182,7 @@ async fn who_goes_away_cancels_the_calls() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     drop(stream);
-    while !open.lock()[0].caller.is_closed() {
+    while !open.lock()[0].1.caller.is_closed() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

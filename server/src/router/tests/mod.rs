@@ -1,6 +1,6 @@
 //! Scripted replies take the place of the leaders.
 
-mod batch_call;
+mod batch;
 
 use std::collections::VecDeque;
 
@@ -94,7 +94,7 @@ async fn hints_are_followed() {
 async fn the_leader_is_asked_for_what_is_not_known_here() {
     for (here, expected) in [(reply(), vec![]), (Err(ReplicaError::NotLeader { leader: Some(2) }), vec![2])] {
         let (router, script, mut inbox) = router(Some(2), [reply()]);
-        let replica = tokio::spawn(async move { inbox.calls.recv().await.unwrap().caller.send(here) });
+        let replica = tokio::spawn(async move { inbox.calls.recv().await.unwrap().1.caller.send(here) });
         assert_eq!(router.call_local_first(query(), LONG).await, reply());
         replica.await.unwrap();
         let asked: Vec<NodeId> = script.asked.lock().iter().map(|(to, _)| *to).collect();

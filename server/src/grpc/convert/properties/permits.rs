@@ -210,7 +210,7 @@ fn is_as_stated(outcome: CallOutcome, given: v1::Outcome, was_answered: bool) ->
 proptest! {
     #[test]
     fn an_acquire_is_refused_by_its_fields_or_within_its_bounds(request in acquire_request()) {
-        let call = match acquire::call(request, std::time::Duration::from_secs(10)).map(|(_, call)| call) {
+        let call = match acquire::call(request, std::time::Duration::from_secs(10)) {
             Ok(call) => call,
             Err(invalid) => return names_a_field(invalid, "AcquirePermitRequest"),
         };

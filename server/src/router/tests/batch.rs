@@ -4,13 +4,24 @@ use futures_util::{FutureExt, StreamExt};
 
 use super::*;
 
-fn batch_of(router: &Router, calls: impl IntoIterator<Item = Call>) -> BatchCall {
-    router.call_batch(calls.into_iter().map(|call| (call, LONG)).collect())
+fn batch_of(router: &Router, calls: impl IntoIterator<Item = Call>) -> RoutedBatch {
+    timed(router, calls.into_iter().map(|call| (call, LONG)))
 }
 
-async fn all(batch: BatchCall) -> Vec<(usize, ReplyResult)> {
-    let mut answers: Vec<_> = batch.concat().await;
-    answers.sort_by_key(|(index, _)| *index);
+/// The id of each call is its index.
+fn timed(router: &Router, calls: impl IntoIterator<Item = (Call, Duration)>) -> RoutedBatch {
+    let routed = |(id, (call, timeout))| RoutedCall::new(id, call, Deadline::now(), timeout);
+    router.call_batch((0..).zip(calls).map(routed).collect())
+}
+
+async fn next(batch: &mut RoutedBatch) -> Option<Vec<(u64, ReplyResult)>> {
+    Some(batch.next().await?.into_iter().map(|(call, reply)| (call.id, reply)).collect())
+}
+
+async fn all(batch: RoutedBatch) -> Vec<(u64, ReplyResult)> {
+    let mut answers: Vec<_> =
+        batch.concat().await.into_iter().map(|(call, reply)| (call.id, reply)).collect();
+    answers.sort_by_key(|(id, _)| *id);
     answers
 }
 
@@ -25,7 +36,7 @@ async fn what_was_not_decided_is_asked_again_and_nothing_else() {
     let (router, script, _inside) = router(Some(2), [reply(), hint, unknown(), unknown(), reply(), reply()]);
     let calls = [query(), Call::RemoveMember(9), acquire(Some("a")), acquire(None)];
     let mut answers = batch_of(&router, calls);
-    assert_eq!(answers.next().await, Some(vec![(0, reply()), (3, unknown())]), "as soon as it is known");
+    assert_eq!(next(&mut answers).await, Some(vec![(0, reply()), (3, unknown())]), "as soon as it is known");
     assert_eq!(all(answers).await, [(1, reply()), (2, reply())]);
     let again = asked(&script).split_off(4);
     let mut second_try = acquire(Some("a"));
@@ -49,13 +60,13 @@ async fn each_has_its_own_time() {
     let (router, _, _inside) = router(Some(2), []);
     let seconds = |seconds| (query(), Duration::from_secs(seconds));
     let began = tokio::time::Instant::now();
-    let mut answers = router.call_batch(vec![seconds(3), seconds(1), seconds(3)]);
+    let mut answers = timed(&router, [seconds(3), seconds(1), seconds(3)]);
     let late = |index| (index, Err(ReplicaError::DeadlineExceeded));
-    assert_eq!(answers.next().await, Some(vec![late(1)]));
+    assert_eq!(next(&mut answers).await, Some(vec![late(1)]));
     assert_eq!(began.elapsed().as_secs(), 1);
-    assert_eq!(answers.next().await, Some(vec![late(0), late(2)]));
+    assert_eq!(next(&mut answers).await, Some(vec![late(0), late(2)]));
     assert_eq!(began.elapsed().as_secs(), 3);
-    assert_eq!(answers.next().await, None);
+    assert_eq!(next(&mut answers).await, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -69,7 +80,7 @@ async fn one_is_given_up_at_any_try() {
     for index in [0, 1] {
         answers.canceller(index).cancel();
     }
-    assert_eq!(answers.next().await, None);
+    assert_eq!(next(&mut answers).await, None);
     assert!(script.open.lock().iter().all(ReplySender::is_closed));
 }
 
@@ -88,4 +99,15 @@ async fn those_that_wait_keep_their_turn_and_their_id() {
     assert_eq!(waited_for(&asked[0].1), Nanos::from_secs(1));
     let again = waited_for(&asked[1].1);
     assert!(Nanos::from_secs(6) <= again && again < Nanos::from_millis(6_100), "{again}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_are_cancelled_in_any_attempt_and_only_once() {
+    let no_leader = || Err(ReplicaError::NotLeader { leader: None });
+    let (router, _, _inside) = router(Some(2), [no_leader(), no_leader()]);
+    let mut batch = batch_of(&router, [waiting(None), waiting(None), waiting(None), query()]);
+    assert!(batch.next().now_or_never().is_none());
+    batch.canceller(0).cancel();
+    let cancelled: Vec<_> = batch.cancel_waiting().into_iter().map(|(call, _)| call.id).collect();
+    assert_eq!(cancelled, [1, 2]);
 }

@@ -7,7 +7,6 @@ use std::{
     task::{Context, Poll},
 };
 
-use foldhash::HashMap;
 use futures_util::{
     StreamExt,
     future::{AbortHandle, Abortable, BoxFuture},
@@ -17,10 +16,10 @@ use tollgate_proto::v1::{self, acquire_permit_response::Decision, stream_answer:
 use tollgate_replica::replies::Canceller;
 
 use super::{
-    batch::{Batch, BatchAnswer, ParsedCall},
+    batch::{Batch, BatchAnswer},
     permit::CALLS_MAX,
 };
-use crate::{node::Node, status::Failure, traces::TracedCalls};
+use crate::{node::Node, open_calls::OpenCalls, router::RoutedCall, status::Failure, traces::TracedCalls};
 
 /// Calls that one stream can have open, besides those that may wait in the queue. Beyond this number no more are read until
 /// some have their response: that is the back-pressure.
@@ -34,24 +33,14 @@ const RESULT_BYTES_MAX: usize = 1 << 20;
 pub const WAITING_MAX: usize = 10_000;
 
 /// The calls of a stream that have no response yet.
-#[derive(Default)]
-pub struct OpenCalls {
+pub struct StreamCalls {
     batches: SelectAll<Batch>,
     /// Calls that are not part of a batch.
     single: FuturesUnordered<Abortable<BoxFuture<'static, BatchAnswer>>>,
-    /// If a client uses an id twice at a time, the later call.
-    by_id: HashMap<u64, OpenCall>,
-    count: usize,
-    /// How many of the calls may wait in the queue.
-    waiting: usize,
+    open: OpenCalls<Cancel>,
     /// Responses that are not sent yet.
     answers: Vec<v1::StreamAnswer>,
     traced: TracedCalls,
-}
-
-struct OpenCall {
-    cancel: Cancel,
-    may_wait: bool,
 }
 
 enum Cancel {
@@ -59,10 +48,17 @@ enum Cancel {
     Future(AbortHandle),
 }
 
-impl OpenCalls {
+impl StreamCalls {
     /// None yet. `traced` makes their spans.
-    pub fn new(traced: TracedCalls) -> OpenCalls {
-        OpenCalls { traced, ..OpenCalls::default() }
+    pub fn new(traced: TracedCalls) -> StreamCalls {
+        let open = OpenCalls::new(OPEN_MAX, WAITING_MAX);
+        StreamCalls {
+            batches: SelectAll::new(),
+            single: FuturesUnordered::new(),
+            open,
+            answers: Vec::new(),
+            traced,
+        }
     }
 
     /// A call has come, which is opened or refused next.
@@ -72,12 +68,12 @@ impl OpenCalls {
 
     /// Whether another message of the stream may be read.
     pub fn have_room(&self) -> bool {
-        self.count - self.waiting <= OPEN_MAX - CALLS_MAX
+        self.open.room() >= CALLS_MAX
     }
 
     /// Whether no call is open and no response is left to send.
     pub fn is_empty(&self) -> bool {
-        self.count == 0 && self.answers.is_empty()
+        self.open.is_empty() && self.answers.is_empty()
     }
 
     /// Counts a call that is about to be opened.
@@ -86,21 +82,16 @@ impl OpenCalls {
     ///
     /// `OVERLOADED` if it may wait in the queue, and [`WAITING_MAX`] calls of this stream do so already.
     pub fn admit(&mut self, may_wait: bool) -> Result<(), Failure> {
-        if may_wait && self.waiting >= WAITING_MAX {
-            return Err(Failure::too_many_wait("stream", WAITING_MAX));
-        }
-        self.count += 1;
-        self.waiting += usize::from(may_wait);
-        Ok(())
+        // No message is read without room for all its other calls.
+        self.open.admit(may_wait).then_some(()).ok_or_else(|| Failure::too_many_wait("stream", WAITING_MAX))
     }
 
     /// Sends calls that were admitted to the leader, in one batch.
-    pub fn open(&mut self, node: &Arc<Node>, calls: Vec<(u64, ParsedCall)>) {
-        let ids: Vec<_> = calls.iter().map(|(id, parsed)| (*id, parsed.may_wait())).collect();
+    pub fn open(&mut self, node: &Arc<Node>, calls: Vec<RoutedCall>) {
+        let ids: Vec<_> = calls.iter().map(|call| (call.id, call.may_wait())).collect();
         let batch = Batch::send(node, calls);
         for (index, (id, may_wait)) in ids.into_iter().enumerate() {
-            let cancel = Cancel::Call(batch.canceller(index));
-            self.by_id.insert(id, OpenCall { cancel, may_wait });
+            self.open.insert(id, may_wait, Cancel::Call(batch.canceller(index)));
         }
         self.batches.push(batch);
     }
@@ -109,7 +100,7 @@ impl OpenCalls {
     pub fn open_single(&mut self, id: u64, call: BoxFuture<'static, BatchAnswer>) {
         let (handle, registration) = AbortHandle::new_pair();
         self.single.push(Abortable::new(call, registration));
-        self.by_id.insert(id, OpenCall { cancel: Cancel::Future(handle), may_wait: false });
+        self.open.insert(id, false, Cancel::Future(handle));
     }
 
     /// Responds with an error to a call that was not admitted.
@@ -121,13 +112,12 @@ impl OpenCalls {
 
     /// Cancels the call, if it is open; it gets no response.
     pub fn cancel(&mut self, id: u64) {
-        let Some(OpenCall { cancel, may_wait }) = self.by_id.remove(&id) else { return };
-        match cancel {
-            Cancel::Call(canceller) => canceller.cancel(),
-            Cancel::Future(handle) => handle.abort(),
+        match self.open.remove(id) {
+            Some(Cancel::Call(canceller)) => canceller.cancel(),
+            Some(Cancel::Future(handle)) => handle.abort(),
+            None => return,
         }
         self.traced.forget(id);
-        self.end(may_wait);
     }
 
     /// Waits for responses, and returns as many as are there and fit into a message. None are lost when the future is
@@ -155,15 +145,9 @@ impl OpenCalls {
     }
 
     fn take(&mut self, BatchAnswer { id, may_wait, answer }: BatchAnswer) {
-        self.by_id.remove(&id);
-        self.end(may_wait);
+        self.open.finish(id, may_wait);
         self.traced.end(id, &answer);
         self.answers.push(to_wire(id, answer));
-    }
-
-    fn end(&mut self, may_wait: bool) {
-        self.count -= 1;
-        self.waiting -= usize::from(may_wait);
     }
 }
 

@@ -1,0 +1,73 @@
+//! The envelope of a call inside the node that decides it.
+
+use tollgate_limiter::{Nanos, TokenId};
+
+use super::Wait;
+
+/// Identifies a call at the node that decides it. A process never uses a number twice.
+pub type CallNumber = u64;
+
+/// A call that has no reply yet. The handle creates it, and it travels beside the call's payload until the reply: through the
+/// leader's queue of commands, the waiting queue and the proposal.
+#[derive(Debug)]
+pub struct OpenCall<C> {
+    /// Identifies the call when its client cancels it.
+    pub number: CallNumber,
+    /// Where the reply goes.
+    pub caller: C,
+    /// The token with which it came. An operator may revoke it while the request waits.
+    pub(crate) token: Option<TokenId>,
+    /// Whether the client may have sent it before.
+    pub(crate) is_retry: bool,
+    /// The wait that the reply reports: that of earlier attempts, until the request leaves the waiting queue.
+    pub(crate) waited: Nanos,
+    patience: Option<Patience>,
+}
+
+/// The wait of a request, by this node's monotonic clock.
+#[derive(Clone, Copy, Debug)]
+struct Patience {
+    arrived_at: Nanos,
+    /// How long it had waited in earlier attempts.
+    before: Nanos,
+    ends_at: Nanos,
+}
+
+impl<C> OpenCall<C> {
+    /// The envelope of a new call.
+    pub fn new(number: CallNumber, caller: C) -> OpenCall<C> {
+        OpenCall { number, caller, token: None, is_retry: false, waited: Nanos::ZERO, patience: None }
+    }
+
+    /// Lets the request wait in the queue, from `now` on.
+    pub(crate) fn begin_wait(&mut self, wait: Wait, now: Nanos) {
+        self.waited = wait.before();
+        self.patience = Some(Patience { arrived_at: now, before: wait.before(), ends_at: now + wait.left() });
+    }
+
+    /// Whether the client asked to wait.
+    pub(crate) fn may_wait(&self) -> bool {
+        self.patience.is_some()
+    }
+
+    /// Whether it may wait any longer.
+    pub(crate) fn is_patient(&self, now: Nanos) -> bool {
+        !self.patience_left(now).is_zero()
+    }
+
+    /// Whether it had waited in an earlier attempt.
+    pub(crate) fn has_waited_before(&self) -> bool {
+        self.patience.is_some_and(|patience| !patience.before.is_zero())
+    }
+
+    /// How long it has waited by `now`, in all attempts.
+    pub(crate) fn waited_by(&self, now: Nanos) -> Nanos {
+        self.patience
+            .map_or(Nanos::ZERO, |patience| patience.before + now.saturating_sub(patience.arrived_at))
+    }
+
+    /// How much longer it may wait.
+    pub(crate) fn patience_left(&self, now: Nanos) -> Nanos {
+        self.patience.map_or(Nanos::ZERO, |patience| patience.ends_at.saturating_sub(now))
+    }
+}

@@ -1,0 +1,112 @@
+use futures_util::StreamExt;
+use tollgate_limiter::{Command, TokenId};
+
+use super::*;
+use crate::call::{Query, Wait};
+
+#[tokio::test(start_paused = true)]
+async fn a_full_queue_drops_messages_but_delays_reports() {
+    let (handle, mut inbox) = replica_handle();
+    while handle.deliver(PeerEvent::Unreachable(2)) {}
+    let report = tokio::spawn(async move {
+        handle.report(PeerEvent::SnapshotSent { to: 2, delivered: false }).await;
+    });
+    let mut last = None;
+    while let Some(event) = inbox.peer_events.recv().await {
+        last = Some(event);
+    }
+    assert!(matches!(last, Some(PeerEvent::SnapshotSent { to: 2, delivered: false })), "{last:?}");
+    report.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_permit_is_given_back_though_the_queue_is_full() {
+    let (handle, mut inbox) = replica_handle();
+    let replies = handle.ask(vec![Call::Query(Query::Cluster); CALLS_QUEUED_MAX]);
+    handle.give_back(PermitId(7));
+    drop(replies);
+    assert_eq!(inbox.abandoned.try_recv(), Ok(Abandoned::Permit(PermitId(7))));
+}
+
+#[tokio::test]
+async fn a_client_that_floods_the_leader_keeps_nobody_out() {
+    let (handle, mut inbox) = replica_handle();
+    let of = |token| {
+        let call = Call::OfToken { token: TokenId(token), call: Box::new(Call::Query(Query::Cluster)) };
+        handle.ask(vec![call; 1_024])
+    };
+    let flood: Vec<_> = (0..CALLS_OPEN_MAX / 1_024).map(|_| of(1)).collect();
+    assert_eq!(inbox.calls.len(), CALLS_OPEN_MAX / 2);
+    let _other = of(2);
+    assert_eq!(inbox.calls.len(), CALLS_OPEN_MAX / 2 + 1_024);
+    // Places are free once their calls have a reply.
+    while let Ok((_, open)) = inbox.calls.try_recv() {
+        let _ = open.caller.send(Err(ReplicaError::NoLeader));
+    }
+    drop(flood);
+    let _again = of(1);
+    assert_eq!(inbox.calls.len(), 1_024);
+}
+
+#[tokio::test]
+async fn a_client_that_floods_the_leader_with_calls_that_wait_keeps_nobody_out() {
+    let (handle, inbox) = replica_handle();
+    let of = |token| {
+        let wait = Some(Wait { max_wait: Nanos::from_secs(30), waited_for: Nanos::ZERO });
+        let call = Call::Command { command: Command::GiveBack(PermitId(1)), attempt: 1, wait };
+        handle.ask(vec![Call::OfToken { token: TokenId(token), call: Box::new(call) }; 1_024])
+    };
+    let _flood: Vec<_> = (0..CALLS_QUEUED_MAX / 1_024).map(|_| of(1)).collect();
+    let flooded = inbox.calls.len();
+    let _other = of(2);
+    assert_eq!((flooded, inbox.calls.len()), (CALLS_OPEN_MAX / 2, CALLS_OPEN_MAX / 2 + 1_024));
+}
+
+#[tokio::test]
+async fn a_client_that_floods_through_another_node_keeps_nobody_out_there() {
+    let (handle, mut inbox) = replica_handle();
+    let of = |token| Call::OfToken { token: TokenId(token), call: Box::new(Call::Query(Query::Cluster)) };
+    let mut arrived = || std::iter::from_fn(|| inbox.calls.try_recv().ok()).collect::<Vec<_>>();
+    let replies: Vec<_> = (0..CALLS_OPEN_MAX / 2).map(|_| handle.ask(vec![of(1)])).collect();
+    let flood = arrived();
+    assert_eq!(flood.len(), replies.len());
+    let forwarded = handle.ask(vec![of(1), of(2), of(1), Call::Query(Query::Cluster)]);
+    let arrived = arrived();
+    let tokens: Vec<_> = arrived.iter().map(|(call, _)| call.token()).collect();
+    assert_eq!(tokens, [Some(TokenId(2)), None]);
+    drop(arrived);
+    let replies: Vec<_> = forwarded.collect().await;
+    let overloaded = Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER });
+    let refused = replies.iter().flatten().filter(|(_, reply)| *reply == overloaded);
+    assert_eq!(refused.map(|(place, _)| *place).collect::<Vec<_>>(), [0, 2]);
+}
+
+#[tokio::test]
+async fn a_waiting_call_whose_caller_goes_is_cancelled_once() {
+    let (handle, mut inbox) = replica_handle();
+    // A call that may not wait is not cancelled: its reply finds no receiver.
+    let decided = tokio::spawn({
+        let handle = handle.clone();
+        async move { handle.call(Call::Query(Query::Cluster)).await }
+    });
+    let (_, open) = inbox.calls.recv().await.unwrap();
+    decided.abort();
+    assert!(decided.await.unwrap_err().is_cancelled());
+    assert!(open.caller.is_closed());
+
+    let wait = Some(Wait { max_wait: Nanos::from_secs(1), waited_for: Nanos::ZERO });
+    let waiting = |handle: ReplicaHandle| async move {
+        let command = Command::GiveBack(PermitId(1));
+        handle.call(Call::Command { command, attempt: 0, wait }).await
+    };
+    let replied = tokio::spawn(waiting(handle.clone()));
+    let (_, open) = inbox.calls.recv().await.unwrap();
+    assert!(open.caller.send(Err(ReplicaError::NoLeader)).is_none());
+    assert_eq!(replied.await.unwrap(), Err(ReplicaError::NoLeader));
+    let dropped = tokio::spawn(waiting(handle));
+    let (_, open) = inbox.calls.recv().await.unwrap();
+    dropped.abort();
+    assert!(dropped.await.unwrap_err().is_cancelled());
+    assert_eq!(inbox.abandoned.recv().await, Some(Abandoned::Call(open.number)));
+    assert!(inbox.abandoned.try_recv().is_err());
+}

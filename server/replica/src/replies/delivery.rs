@@ -1,0 +1,45 @@
+//! Delivers many replies with one wake-up for each thread that waits for any of them.
+
+use tokio::runtime::Handle;
+
+use super::{ReplyResult, ReplySender};
+
+/// Replies on their way to their callers, grouped by the runtime on which the callers wait.
+#[derive(Default)]
+pub struct Delivery {
+    /// A node has few runtimes.
+    by_runtime: Vec<(Handle, Vec<(ReplySender, ReplyResult)>)>,
+}
+
+impl Delivery {
+    /// Adds a reply.
+    pub fn push(&mut self, caller: ReplySender, result: ReplyResult) {
+        let Some(runtime) = caller.shared.as_ref().and_then(|shared| shared.runtime.as_ref()) else {
+            return deliver(caller, result);
+        };
+        match self.by_runtime.iter_mut().find(|(known, _)| known.id() == runtime.id()) {
+            Some((_, replies)) => replies.push((caller, result)),
+            None => self.by_runtime.push((runtime.clone(), vec![(caller, result)])),
+        }
+    }
+
+    /// Sends each runtime its replies. It gives back the permits whose callers have gone.
+    pub fn send(&mut self) {
+        for (runtime, replies) in &mut self.by_runtime {
+            if !replies.is_empty() {
+                let replies = std::mem::replace(replies, Vec::with_capacity(replies.len()));
+                runtime.spawn(async {
+                    replies.into_iter().for_each(|(caller, result)| deliver(caller, result))
+                });
+            }
+        }
+    }
+}
+
+fn deliver(mut caller: ReplySender, result: ReplyResult) {
+    if let Some(shared) = caller.shared.take()
+        && let Some(undelivered) = shared.complete(caller.index, result)
+    {
+        shared.give_back(&undelivered);
+    }
+}

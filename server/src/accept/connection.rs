@@ -1,0 +1,158 @@
+//! One accepted connection, with its TLS and the deadline for its greeting.
+
+use std::{
+    io::{self, ErrorKind, IoSlice},
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+    time::{Sleep, sleep},
+};
+use tonic::transport::server::Connected;
+use tracing::debug;
+
+use super::{Accepted, Holder, OtherSide, Place};
+use crate::{
+    threads::Seat,
+    tls::{LiveTls, MaybeTls},
+};
+
+/// How long a client may take for its greeting: the TLS handshake, the HTTP/2 connection preface and the head of the first frame.
+/// Links over satellites need less than 3 s.
+const GREETING_MAX: Duration = Duration::from_secs(5);
+
+/// The first bytes that every HTTP/2 client sends.
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// The preface, and the head of the SETTINGS frame that must follow it (RFC 9113, 3.4). From then on, keep-alive pings find
+/// silent connections.
+const GREETING_BYTES: usize = PREFACE.len() + 9;
+
+/// A connection that has a place. Reading from it fails when the greeting is late.
+pub struct Connection {
+    stream: MaybeTls,
+    from: SocketAddr,
+    greeting: Option<Greeting>,
+    holder: Arc<Holder>,
+    /// The holder was refused, and is being told so.
+    is_over: bool,
+    _place: Place,
+    _seat: Seat,
+}
+
+/// The greeting, as far as it was received.
+struct Greeting {
+    received: usize,
+    deadline: Pin<Box<Sleep>>,
+}
+
+impl Connection {
+    /// Takes a socket over on the current thread, where `seat` counts it. With `tls`, the connection is encrypted.
+    pub fn open(accepted: Accepted, seat: Seat, tls: Option<Arc<LiveTls>>) -> io::Result<Connection> {
+        let Accepted { tcp, from, place, holder } = accepted;
+        let tcp = TcpStream::from_std(tcp)?;
+        if let Err(error) = tcp.set_nodelay(true) {
+            debug!(%error, "TCP_NODELAY cannot be set");
+        }
+        let greeting = Greeting { received: 0, deadline: Box::pin(sleep(GREETING_MAX)) };
+        let stream = MaybeTls::new(tcp, tls);
+        Ok(Connection {
+            stream,
+            from,
+            greeting: Some(greeting),
+            holder,
+            is_over: false,
+            _place: place,
+            _seat: seat,
+        })
+    }
+
+    /// Before each write: what is written now tells the holder that the connection is refused, and nothing more is read from it.
+    fn end_if_refused(&mut self, context: &mut Context<'_>) {
+        if !self.is_over && self.holder.is_refused() {
+            self.is_over = true;
+            context.waker().wake_by_ref();
+        }
+    }
+}
+
+impl Greeting {
+    /// Whether the greeting ends with these bytes: because it is complete, or because it is not HTTP/2. In the second case the
+    /// HTTP library finds what is wrong or late: it has a deadline of its own for the head of an HTTP/1 request.
+    fn ends_with(&mut self, bytes: &[u8]) -> bool {
+        let expected = PREFACE.get(self.received..).unwrap_or_default();
+        let is_preface = bytes.iter().zip(expected).all(|(byte, expected)| byte == expected);
+        self.received += bytes.len();
+        !is_preface || self.received >= GREETING_BYTES
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.is_over {
+            // The end of the stream: the HTTP library closes the connection.
+            return Poll::Ready(Ok(()));
+        }
+        let before = buffer.filled().len();
+        let read = Pin::new(&mut this.stream).poll_read(context, buffer);
+        let Some(greeting) = &mut this.greeting else { return read };
+        if greeting.ends_with(&buffer.filled()[before..]) {
+            this.greeting = None;
+        } else if read.is_pending() {
+            let late = || io::Error::new(ErrorKind::TimedOut, "the client did not greet in time");
+            return greeting.deadline.as_mut().poll(context).map(|()| Err(late()));
+        }
+        read
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.end_if_refused(context);
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.end_if_refused(context);
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = OtherSide;
+
+    fn connect_info(&self) -> OtherSide {
+        OtherSide { address: self.from, opening: self.stream.opening(), holder: self.holder.clone() }
+    }
+}

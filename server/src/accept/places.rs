@@ -1,0 +1,62 @@
+//! Counts the connections of a port, in all and by address.
+
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
+
+use parking_lot::Mutex;
+use tollgate_replica::fair_semaphore::FairSemaphore;
+
+use super::Bounds;
+
+/// The places for connections on a port, and how many are taken.
+pub struct Places {
+    bounds: Bounds,
+    taken: Mutex<Taken>,
+    /// The places of the connections on which a token was shown.
+    pub of_bearers: Arc<FairSemaphore>,
+}
+
+#[derive(Default)]
+struct Taken {
+    all: usize,
+    by_address: HashMap<IpAddr, usize>,
+}
+
+impl Places {
+    pub fn new(bounds: Bounds) -> Arc<Places> {
+        Arc::new(Places {
+            bounds,
+            taken: Mutex::default(),
+            of_bearers: FairSemaphore::new(bounds.connections),
+        })
+    }
+
+    pub fn take(self: &Arc<Places>, address: IpAddr) -> Option<Place> {
+        let mut taken = self.taken.lock();
+        let here = taken.by_address.get(&address).copied().unwrap_or_default();
+        if taken.all >= self.bounds.connections || here >= self.bounds.per_address {
+            return None;
+        }
+        taken.all += 1;
+        taken.by_address.insert(address, here + 1);
+        Some(Place { address, places: self.clone() })
+    }
+}
+
+/// One place; free again when this is dropped.
+pub struct Place {
+    address: IpAddr,
+    places: Arc<Places>,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut taken = self.places.taken.lock();
+        taken.all -= 1;
+        if let Some(here) = taken.by_address.get_mut(&self.address) {
+            *here -= 1;
+            if *here == 0 {
+                taken.by_address.remove(&self.address);
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+use std::{io, pin::pin};
+
+use futures_util::StreamExt;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
+use tollgate_limiter::TokenId;
+use tonic::transport::server::Connected;
+
+use super::{connection::PREFACE, *};
+use crate::threads::Threads;
+
+const LONG: Duration = Duration::from_secs(3_600);
+
+async fn port(bounds: Bounds) -> (SocketAddr, Counter, impl Stream<Item = io::Result<Connection>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let refused = Counter::default();
+    let open = |accepted| Connection::open(accepted, Threads::current().least_busy(), None);
+    (listener.local_addr().unwrap(), refused.clone(), incoming(listener, bounds, refused).map(open))
+}
+
+async fn pair() -> (TcpStream, Connection) {
+    let (at, _, connections) = port(Bounds { connections: 1, per_address: 1 }).await;
+    let client = TcpStream::connect(at).await.unwrap();
+    (client, pin!(connections).next().await.unwrap().unwrap())
+}
+
+#[tokio::test]
+async fn a_place_is_free_again_when_its_connection_ends() {
+    let (at, refused, connections) = port(Bounds { connections: 9, per_address: 1 }).await;
+    let mut connections = pin!(connections);
+    let _first = TcpStream::connect(at).await.unwrap();
+    let served = connections.next().await.unwrap().unwrap();
+    let mut second = TcpStream::connect(at).await.unwrap();
+    assert!(timeout(Duration::from_millis(50), connections.next()).await.is_err());
+    assert_eq!((second.read(&mut [0]).await.unwrap_or_default(), refused.get()), (0, 1));
+    drop(served);
+    let _third = TcpStream::connect(at).await.unwrap();
+    assert!(connections.next().await.unwrap().is_ok());
+}
+
+#[tokio::test]
+async fn a_client_must_greet_in_time_and_may_then_be_silent() {
+    let greeting = [PREFACE, &[0; 9]].concat();
+    for (said, is_cut_off) in
+        [(&b""[..], true), (&greeting[..20], true), (&greeting, false), (b"GET /", false)]
+    {
+        let (mut client, mut connection) = pair().await;
+        client.write_all(said).await.unwrap();
+        let mut heard = vec![0; said.len()];
+        connection.read_exact(&mut heard).await.unwrap();
+        assert_eq!(heard, said);
+        tokio::time::pause();
+        let silent = timeout(LONG, connection.read(&mut [0])).await;
+        tokio::time::resume();
+        match silent {
+            Ok(read) => {
+                assert!(is_cut_off && read.unwrap_err().kind() == ErrorKind::TimedOut, "{said:?}")
+            }
+            Err(_) => assert!(!is_cut_off, "{said:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_token_with_too_many_connections_gets_an_answer_and_is_cut_off() {
+    let (at, refused, connections) = port(Bounds { connections: 4, per_address: 4 }).await;
+    let mut connections = pin!(connections);
+    let (mut clients, mut served) = (Vec::new(), Vec::new());
+    for (token, is_admitted) in [(1, true), (1, true), (1, false), (2, true)] {
+        clients.push(TcpStream::connect(at).await.unwrap());
+        let mut connection = connections.next().await.unwrap().unwrap();
+        let other_side = connection.connect_info();
+        assert_eq!(other_side.admits(TokenId(token)), is_admitted, "{token}");
+        connection.write_all(b"answer").await.unwrap();
+        let silent = timeout(Duration::from_millis(20), connection.read(&mut [0])).await;
+        assert_eq!(silent.is_ok_and(|read| read.unwrap() == 0), !is_admitted);
+        served.push(connection);
+    }
+    assert_eq!(refused.get(), 1);
+}
+
+#[test]
+fn files_bound_the_connections() {
+    let most = Bounds { connections: usize::MAX, per_address: usize::MAX }.within_files();
+    let files = getrlimit(Resource::Nofile).current;
+    assert!(files.is_none_or(|files| most.connections < files as usize));
+}

@@ -1,0 +1,80 @@
+//! Binds the ports before anything else starts, so that a port that is taken leaves nothing half-started.
+
+use std::{
+    io::{self, ErrorKind},
+    net::{SocketAddr, TcpListener},
+};
+
+use tokio::net::TcpSocket;
+
+use crate::config::Listen;
+
+/// Connections that the system holds until the node accepts them, as far as `net.core.somaxconn` allows. After a failover a whole
+/// fleet connects at once, and a client that finds this queue full tries again only a second later.
+const BACKLOG: u32 = 16_384;
+
+/// Why a port cannot be bound.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address} ({setting}): {source}; {advice} (in the file `{setting}`, or --{flag}, or {variable})", advice = advice(source))]
+pub struct BindError {
+    setting: &'static str,
+    flag: &'static str,
+    variable: &'static str,
+    address: SocketAddr,
+    source: io::Error,
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::AddrInUse => "stop the process that has this port, or choose another port",
+        ErrorKind::AddrNotAvailable => "choose an address that this machine has",
+        ErrorKind::PermissionDenied => "choose a port above 1023",
+        _ => "choose another address",
+    }
+}
+
+/// The ports, bound.
+pub struct Ports {
+    /// For clients.
+    pub client: TcpListener,
+    /// For the other nodes.
+    pub peer: TcpListener,
+    /// For metrics and health.
+    pub http: TcpListener,
+}
+
+impl Ports {
+    /// Binds all three, or says which setting to change.
+    pub fn bind(listen: Listen) -> Result<Ports, BindError> {
+        Ok(Ports {
+            client: bind("listen.client", "listen-client", "TOLLGATE_LISTEN_CLIENT", listen.client)?,
+            peer: bind("listen.peer", "listen-peer", "TOLLGATE_LISTEN_PEER", listen.peer)?,
+            http: bind("listen.http", "listen-http", "TOLLGATE_LISTEN_HTTP", listen.http)?,
+        })
+    }
+
+    /// The addresses of the ports; the system chose the port where 0 was given.
+    pub fn addresses(&self) -> io::Result<Listen> {
+        Ok(Listen {
+            client: self.client.local_addr()?,
+            peer: self.peer.local_addr()?,
+            http: self.http.local_addr()?,
+        })
+    }
+}
+
+fn bind(
+    setting: &'static str,
+    flag: &'static str,
+    variable: &'static str,
+    address: SocketAddr,
+) -> Result<TcpListener, BindError> {
+    listen(address).map_err(|source| BindError { setting, flag, variable, address, source })
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)?.into_std()
+}

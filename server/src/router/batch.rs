@@ -1,0 +1,138 @@
+//! A batch of calls. The first attempt sends all of them to the leader at once, and no call has a task, a timer or a channel of
+//! its own: those would cost more than the decision. A call that the first attempt does not decide is retried by itself.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use futures_util::{
+    Stream, StreamExt,
+    future::{AbortHandle, Abortable, BoxFuture},
+    stream::FuturesUnordered,
+};
+use tokio::time::Sleep;
+use tollgate_replica::{
+    call::ReplicaError,
+    clock::Deadline,
+    members::NodeId,
+    replies::{Canceller, Replies, ReplyResult},
+};
+
+use super::{RoutedCall, Router};
+
+/// A call with its final reply.
+pub type Decided = (Box<RoutedCall>, ReplyResult);
+
+/// A stream of the calls of a batch with their replies. Calls that are decided together come in one item. The stream ends when
+/// every call is decided or cancelled; dropping it cancels the others.
+pub struct RoutedBatch {
+    router: Router,
+    /// The leader of the first attempt; 0 if none was known.
+    leader: NodeId,
+    /// By index, the calls that are not decided yet. Boxed, so that one call that waits for an hour does not hold the
+    /// memory of a thousand.
+    open: Vec<Option<Box<RoutedCall>>>,
+    replies: Replies,
+    /// For the earliest deadline of the open calls; none until the stream is polled.
+    deadline_timer: Option<Pin<Box<Sleep>>>,
+    retries: FuturesUnordered<Abortable<BoxFuture<'static, (usize, ReplyResult)>>>,
+}
+
+impl RoutedBatch {
+    pub(super) fn send(router: Router, calls: Vec<RoutedCall>) -> RoutedBatch {
+        let mut open: Vec<_> = calls.into_iter().map(|call| Some(Box::new(call))).collect();
+        let (leader, now) = (router.known_leader(), Deadline::now());
+        let mut attempts = Vec::with_capacity(open.len());
+        attempts.extend(open.iter_mut().flatten().map(|call| call.attempt(now)));
+        let replies = match leader {
+            Some(leader) => router.send(leader, attempts),
+            None => Replies::refused(open.len(), &ReplicaError::NoLeader),
+        };
+        let leader = leader.unwrap_or_default();
+        RoutedBatch { router, leader, open, replies, deadline_timer: None, retries: FuturesUnordered::new() }
+    }
+
+    /// A handle that cancels the call at this index.
+    pub fn canceller(&self, index: usize) -> Canceller {
+        self.replies.canceller(index)
+    }
+
+    /// Cancels the requests that may wait in the queue. Each is decided as [`ReplicaError::ShuttingDown`].
+    pub fn cancel_waiting(&mut self) -> Vec<Decided> {
+        self.cancel_if(RoutedCall::may_wait, &ReplicaError::ShuttingDown)
+    }
+
+    /// Takes a reply of the first attempt. If it is not final, the call is retried.
+    fn decide(&mut self, index: usize, reply: ReplyResult) -> Option<Decided> {
+        let call = self.open[index].as_mut()?;
+        if let Some(reply) = call.final_reply(reply, self.leader, self.router.this) {
+            return Some((self.open[index].take()?, reply));
+        }
+        let (router, mut call) = (self.router.clone(), call.clone());
+        let (handle, registration) = AbortHandle::new_pair();
+        self.replies.try_again(index, handle);
+        let retry = async move { (index, router.route(&mut call).await) };
+        self.retries.push(Abortable::new(Box::pin(retry), registration));
+        None
+    }
+
+    /// A call that its client has cancelled already gets no reply.
+    fn cancel_if(&mut self, is_chosen: impl Fn(&RoutedCall) -> bool, error: &ReplicaError) -> Vec<Decided> {
+        let cancel = |(index, open): (usize, &mut Option<Box<RoutedCall>>)| {
+            let call = open.take_if(|call| is_chosen(call))?;
+            self.replies.cancel(index).then(|| (call, Err(error.clone())))
+        };
+        self.open.iter_mut().enumerate().filter_map(cancel).collect()
+    }
+
+    /// Cancels the calls whose deadline has passed, and sets the timer for the others. A retry keeps its deadline itself.
+    fn expire(&mut self) -> Vec<Decided> {
+        let now = Deadline::now();
+        let expired =
+            self.cancel_if(|call| !call.is_retry && call.deadline() <= now, &ReplicaError::DeadlineExceeded);
+        let next = self.open.iter().flatten().filter(|call| !call.is_retry).map(|call| call.deadline()).min();
+        self.deadline_timer = next.map(|deadline| Box::pin(deadline.passing()));
+        expired
+    }
+
+    fn poll_deadlines(&mut self, context: &mut Context<'_>) -> Poll<Vec<Decided>> {
+        while self.deadline_timer.as_mut().is_none_or(|timer| timer.as_mut().poll(context).is_ready()) {
+            let expired = self.expire();
+            if !expired.is_empty() {
+                return Poll::Ready(expired);
+            }
+            if self.deadline_timer.is_none() {
+                break;
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl Stream for RoutedBatch {
+    type Item = Vec<Decided>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut decided = Vec::new();
+        let is_first_attempt_over = loop {
+            let Poll::Ready(replies) = self.replies.poll_next_unpin(context) else { break false };
+            let Some(replies) = replies else { break true };
+            decided.reserve(replies.len());
+            decided.extend(replies.into_iter().filter_map(|(index, reply)| self.decide(index, reply)));
+        };
+        while let Poll::Ready(Some(retry)) = self.retries.poll_next_unpin(context) {
+            // A cancelled retry has no reply.
+            decided.extend(retry.ok().and_then(|(index, reply)| Some((self.open[index].take()?, reply))));
+        }
+        if !decided.is_empty() {
+            Poll::Ready(Some(decided))
+        } else if !is_first_attempt_over {
+            self.poll_deadlines(context).map(Some)
+        } else if self.retries.is_empty() {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
+        }
+    }
+}

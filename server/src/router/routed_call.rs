@@ -1,0 +1,143 @@
+//! A call on its way to the leader: its deadline, and what the reply to one attempt means for the next.
+
+use std::time::Duration;
+
+use tollgate_limiter::{Nanos, RequestId, TokenId};
+use tollgate_replica::{
+    call::{Call, ReplicaError},
+    clock::Deadline,
+    members::NodeId,
+    replies::ReplyResult,
+};
+
+use super::{LEADERLESS_PATIENCE, RETRY_PAUSE};
+use crate::bearer;
+
+/// A call that the router sends until a leader decides it. It comes back with its reply.
+#[derive(Clone)]
+pub struct RoutedCall {
+    /// Identifies the call in its stream or batch.
+    pub id: u64,
+    /// The call as the client sent it. Each attempt sends a copy.
+    pub call: Call,
+    pub(super) token: Option<TokenId>,
+    /// The leader that the last reply named.
+    pub(super) leader_hint: Option<NodeId>,
+    /// The request id that this node gave a waiting request without one.
+    generated_id: Option<RequestId>,
+    arrived: Deadline,
+    timeout: Duration,
+    // The next two count from the arrival.
+    attempt_began: Duration,
+    retry_until: Duration,
+    pub(super) is_retry: bool,
+    /// Attempts that may have taken effect.
+    unknown_outcomes: u32,
+}
+
+impl RoutedCall {
+    /// A call of the current request's bearer.
+    pub fn new(id: u64, call: Call, arrived: Deadline, timeout: Duration) -> RoutedCall {
+        RoutedCall {
+            id,
+            call,
+            token: bearer::token(),
+            leader_hint: None,
+            generated_id: None,
+            arrived,
+            timeout,
+            attempt_began: Duration::ZERO,
+            retry_until: timeout.min(LEADERLESS_PATIENCE),
+            is_retry: false,
+            unknown_outcomes: 0,
+        }
+    }
+
+    /// Whether the request may wait in the queue.
+    pub fn may_wait(&self) -> bool {
+        self.call.wait().is_some()
+    }
+
+    /// The time since its arrival.
+    pub fn age(&self, now: Deadline) -> Duration {
+        now.since(self.arrived)
+    }
+
+    /// When the reply is due.
+    pub(super) fn deadline(&self) -> Deadline {
+        self.arrived.plus(self.timeout)
+    }
+
+    /// Until when the call may wait for a leader, or go to another one.
+    pub(super) fn retry_deadline(&self) -> Deadline {
+        self.arrived.plus(self.retry_until)
+    }
+
+    /// The error if no leader decides the call by its retry deadline.
+    pub(super) fn error_without_leader(&self) -> ReplicaError {
+        if self.unknown_outcomes > 0 { ReplicaError::OutcomeUnknown } else { ReplicaError::NoLeader }
+    }
+
+    /// What to send to the leader now. All time since the arrival counts as waited, the search for a leader included, so the
+    /// request keeps its place in the queue before requests that wait on other nodes.
+    pub(super) fn attempt(&mut self, now: Deadline) -> Call {
+        (self.leader_hint, self.attempt_began) = (None, self.age(now));
+        let mut call = self.call.clone();
+        call.name_if_waiting(|| self.generated_id.get_or_insert_with(random_id).clone());
+        (0..self.unknown_outcomes).for_each(|_| call.count_attempt());
+        if let Some(wait) = call.wait()
+            && (self.is_retry || self.attempt_began > RETRY_PAUSE)
+        {
+            call.has_waited(wait, Nanos(u64::try_from(self.attempt_began.as_nanos()).unwrap_or(u64::MAX)));
+        }
+        match self.token {
+            Some(token) => Call::OfToken { token, call: Box::new(call) },
+            None => call,
+        }
+    }
+
+    /// The reply to the client, if this reply of `leader` is final. `None` means that the call needs another attempt.
+    pub(super) fn final_reply(
+        &mut self,
+        reply: ReplyResult,
+        leader: NodeId,
+        this: NodeId,
+    ) -> Option<ReplyResult> {
+        match reply {
+            Err(ReplicaError::NotLeader { leader: other }) => {
+                self.leader_hint = other.filter(|other| *other != leader);
+            }
+            Err(ReplicaError::NoLeader) => {}
+            Err(ReplicaError::ShuttingDown) if leader != this => {}
+            Err(ReplicaError::DeadlineExceeded) if self.call.is_question() => {
+                return Some(Err(ReplicaError::NoAnswer));
+            }
+            Err(ReplicaError::OutcomeUnknown) if self.call.is_question() => {}
+            Err(ReplicaError::OutcomeUnknown) if self.generated_id.is_some() || self.call.is_repeatable() => {
+                self.unknown_outcomes += 1;
+            }
+            // This attempt did nothing, but an earlier one may have taken effect.
+            Err(
+                ReplicaError::Overloaded { .. }
+                | ReplicaError::StorageFull
+                | ReplicaError::ShuttingDown
+                | ReplicaError::TokenEnded
+                | ReplicaError::NotPermitted { .. }
+                | ReplicaError::QueueFull { .. },
+            ) if self.unknown_outcomes > 0 => return Some(Err(ReplicaError::OutcomeUnknown)),
+            reply => return Some(reply),
+        }
+        self.is_retry = true;
+        // A leader that held the waiting request for a while was reachable, so the time without a leader starts now.
+        let age = self.age(Deadline::now());
+        if self.may_wait() && age.saturating_sub(self.attempt_began) > RETRY_PAUSE {
+            self.retry_until = self.timeout.min(age + LEADERLESS_PATIENCE);
+        }
+        None
+    }
+}
+
+fn random_id() -> RequestId {
+    let id = format!("{:032x}", rand::random::<u128>());
+    RequestId::new(&id).expect("32 hexadecimal digits are a request id")
+}
