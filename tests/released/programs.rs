@@ -1,5 +1,41 @@
-//! Programs that were written for released versions compile unchanged. They only have to be read by the compiler: a function that
-//! they call and that is gone, or has other arguments, fails the build.
+//! Keeps released versions working: their programs, scripts, dashboards, files and data.
+//! Each version has a directory here, with what it added to the one before.
+//!
+//! | in `0.2.0/` | content | test |
+//! |---|---|---|
+//! | `surface.txt` | the API, peer protocol, HTTP routes, commands, options, exit codes, JSON, metrics and presets, one a line | `tests/python/test_released_surface.py` |
+//! | `files/` | configuration, resources, a backup of definitions, a preset, a vendor's response | the same |
+//! | `files/alerts.yml` | alerts for Prometheus | `tests/python/test_monitoring.py` |
+//! | `data.tar.xz` | the data of three killed nodes, with one of everything, and what must be found in it | `tests/python/test_released_data.py` |
+//! | `*.whl`, `*.tgz` | the Python and TypeScript clients: they work with today's nodes, and today's clients offer all that they do | `tests/python/test_released_clients.py` |
+//! | `go.txt` | what the Go client exports | the same |
+//! | `examples/*.py`, `*.mjs` | programs whose types are checked; `worker` also runs, with the released client and with today's | the same, and `mypy` in `.ci/run` |
+//! | `examples/*.rs` | programs for the Rust client; `everything.rs` names all that it offers | this file |
+//!
+//! The Rust programs are compiled but never run: the build fails if a function that they call is gone or has other arguments.
+//! This command runs most of the other tests, and names what is gone:
+//!
+//! ```sh
+//! tests/python/run test_released_surface.py test_released_data.py test_released_clients.py
+//! ```
+//!
+//! **A line that is gone is a breaking change.** If the line was wrong in the release, delete it here and say why in the commit.
+//!
+//! The released servers are not here: build them from the commits 7f00f9a (0.1.0) and 6b63400 (0.2.0). This command upgrades a
+//! cluster of one of them under load, and downgrades it again:
+//!
+//! ```sh
+//! TOLLGATE_RELEASED=/path/to/0.2.0/tollgate cargo test --workspace --test torture upgraded -- --nocapture
+//! ```
+//!
+//! New lines need no entry until the next release. Then run this in its checkout:
+//!
+//! ```sh
+//! mkdir tests/released/VERSION
+//! export PYTHONPATH=target/python-stubs TOLLGATE=target/debug/tollgate
+//! target/python/bin/python tests/python/surface.py > tests/released/VERSION/surface.txt
+//! target/python/bin/python tests/python/go_api.py > tests/released/VERSION/go.txt
+//! ```
 
 #![cfg(test)]
 #![allow(dead_code, deprecated, reason = "nobody runs them, and what they use may have a better successor")]

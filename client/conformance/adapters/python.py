@@ -1,4 +1,4 @@
-"""The adapter of the Python client: does what it reads, one JSON object a line. See the README beside it.
+"""The adapter of the Python client: does what it reads, one JSON object a line. See ../src/lib.rs.
 
 With the argument `sync`, calls that are not given up go through `Client`, each on a thread; the others through `AsyncClient`.
 """

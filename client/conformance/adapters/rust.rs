@@ -1,4 +1,4 @@
-//! The adapter of the Rust client: does what it reads, one JSON object a line. See the README beside it.
+//! The adapter of the Rust client: does what it reads, one JSON object a line. See ../src/lib.rs.
 
 use std::{
     collections::BTreeMap,

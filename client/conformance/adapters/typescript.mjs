@@ -1,4 +1,4 @@
-// The adapter of the TypeScript client: does what it reads, one JSON object a line. See the README beside it.
+// The adapter of the TypeScript client: does what it reads, one JSON object a line. See ../src/lib.rs.
 // Build the client first: npm --prefix client/typescript install
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";

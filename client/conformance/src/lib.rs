@@ -1,5 +1,70 @@
-//! The scenarios that every client of Tollgate must pass: each is a claim about clients, with the steps that test it, as data. The README
-//! describes how a client takes part.
+//! The scenarios that every Tollgate client must pass. Each file in `scenarios/` is a claim about clients, with the [`Step`]s that
+//! test it against three real nodes and a vendor that refuses every call beyond its limits.
+//!
+//! ```sh
+//! cargo build --workspace --profile test --example rust-adapter --bin tollgate
+//! cargo test --workspace --test conformance                              # the Rust client
+//! ADAPTER="python adapter.py" cargo test --workspace --test conformance
+//! SCENARIO=streamed cargo test --workspace --test conformance            # scenarios with this in their name
+//! ```
+//!
+//! | client | `ADAPTER` |
+//! |---|---|
+//! | Rust | none needed: `adapters/rust.rs` |
+//! | TypeScript | `node $PWD/client/conformance/adapters/typescript.mjs`, after `npm --prefix client/typescript install` |
+//! | Python | `$PWD/target/client-python/3.11/bin/python $PWD/client/conformance/adapters/python.py`, after `client/python/run-tests`; add `sync` to test the blocking `Client` |
+//! | Go | `$PWD/target/go-adapter`, which `go build -C client/conformance/adapters/go -o $PWD/target/go-adapter` builds |
+//!
+//! # Scenarios
+//!
+//! Every scenario also checks that:
+//!
+//! * no slot is held at the end;
+//! * the vendor refuses nothing, unless it has a limit that the cluster does not know (`vendor_per_second`);
+//! * the vendor carries out no call twice, unless the call is `idempotent`.
+//!
+//! Scenarios that stop no node run concurrently on one cluster. One that fails there runs again alone, and only that result
+//! counts. Client processes may open 1,024 files, the default on Linux.
+//!
+//! `known-failures.toml` lists what a client does not pass yet. Those scenarios are skipped, unless `SCENARIO` is the exact name
+//! of one.
+//!
+//! # Adapters
+//!
+//! An adapter is a small program that uses the public API of its client. It finds the nodes in `TOLLGATE_NODES`. Each line of its
+//! standard input is an order, a JSON object. Orders run concurrently:
+//!
+//! | `do` | what the adapter does | `end` |
+//! |---|---|---|
+//! | `call` | calls `url` with the client's function for a whole call, and reads the response | `done`, `denied`, `failed` |
+//! | `drop_in` | the same with the client's replacement for an HTTP client | as `call` |
+//! | `permit` | the same by hand: requests a permit, calls `url` unless that is empty, reports the response, and releases the permit | as `call` |
+//! | `acquire` | requests a permit and keeps it | `granted`, `denied` |
+//! | `forget` | requests a permit and drops it without a release | as `acquire` |
+//! | `fork` | forks; the child does what `permit` does, and exits at once | as `call` |
+//! | `compute` | keeps its event loop, or all threads that run tasks, busy for `busy_ms` at a time (default 600), with pauses of 0.1 s, for `for_ms` in all | `done` |
+//! | `close` | drops the permits that it keeps, and closes the client | `closed` |
+//!
+//! | field | meaning |
+//! |---|---|
+//! | `method`, `headers` | of the request to the vendor |
+//! | `unread` | the response is dropped when its headers have arrived: its body is neither read nor closed |
+//! | `breaks` | the program makes a mistake (an exception, a panic) under the permit, before it sends anything |
+//! | `idempotent` | whether the call may be made twice |
+//! | `timeout_ms` | how long one try at the vendor may take |
+//! | `wait_ms` | how long the request may wait for its permit; -1: without end |
+//! | `request_id` | of the request for the permit |
+//! | `give_up_after_ms` | the caller gives up after this time, as by dropping a future or cancelling a context; `end` is `given up` |
+//!
+//! When an order has ended, the adapter writes the line `{"id": …, "end": …, "why": …}`, with the order's `id` and the message of
+//! any error. If a client cannot carry out an order, `end` is `not in this language`, and the scenario is skipped.
+//!
+//! An adapter also does this:
+//!
+//! * At the end of its standard input, it returns from `main` without closing the client. Only the Go adapter defers a close,
+//!   because nothing runs after `main` in Go.
+//! * On SIGTERM, it closes the client and exits at once.
+//! * It collects garbage every second, so that forgotten permits are found soon.
 
 mod step;
 

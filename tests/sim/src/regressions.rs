@@ -1,6 +1,21 @@
-//! Scenarios that failed once, in `tests/sim/regressions`: one JSON file each, shortened, and named after what it broke. They
-//! are values, not seeds: their faults and clients go on meaning the same when seeds come to mean something else. What is drawn on
-//! the way may not, so each bug has a test of its own besides.
+//! Scenarios that failed once, in `tests/sim/regressions`: one JSON file each, shortened, and named after the check that failed.
+//!
+//! `just simulate` adds a file when a seed fails, `just simulate --scenario FILE` prints one step by step, and `cargo test` runs
+//! them all (`tests/sim/tests/simulation.rs`).
+//!
+//! A scenario is a value, not a seed, so its faults and clients stay the same when the simulator changes. What is drawn during
+//! the run (delays, losses, requests) can still change. A passing scenario therefore proves little, and each bug also has a test
+//! of its own:
+//!
+//! | scenario | test |
+//! |---|---|
+//! | `convergence-2002072` | `a_removal_that_was_answered_holds_after_a_crash_of_all_nodes` |
+//! | `s1-2055876` | `a_window_that_has_passed_gives_nothing_back` |
+//! | `s1-2011924`, `s2-2011320`, `s7-2004141` | `time_goes_on_from_the_last_entry_of_a_leader_that_lagged` |
+//! | `s1-6028894` | `what_is_granted_after_a_change_keeps_to_windows_that_stay` |
+//! | `s12-3008010` | `what_is_overtaken_takes_nothing_away_from_what_is_known`, `a_leader_waits_when_it_no_longer_knows_how_late_it_is_at_most` |
+//! | `s12-2004122` | `a_clock_that_was_heard_of_late_creates_no_time_beside_a_wrong_one` |
+//! | `s8-2035257`, `survival-2009065` | none: they check the simulator itself. No lone founder may lose its disk, and a wiped node that notices its loss has not failed |
 
 use std::{
     fs, io,

@@ -1,4 +1,4 @@
-// The adapter of the Go client: does what it reads, one JSON object a line. See the README of the directory above.
+// The adapter of the Go client: does what it reads, one JSON object a line. See client/conformance/src/lib.rs.
 package main
 
 import (

@@ -1,4 +1,4 @@
-//! Runs each scenario with the adapter of a client. The README says how to choose the client and the scenarios.
+//! Runs each scenario with the adapter of a client. `src/lib.rs` says how to choose the client and the scenarios.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
