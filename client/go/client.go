@@ -2,6 +2,11 @@
 //
 // Most programs need only Transport, which an http.Client uses. Client.Call and Do make one call with its retries; Client.Acquire returns a single permit;
 // Pipeline and Batches do many tasks; Share makes a call once for all who want its result.
+//
+// Call Client.Close before the program ends, also on SIGTERM. It ends all waits and frees all slots at once.
+//
+// Where HTTP/2 reaches the nodes, all permits of a client share one connection. Requests that you make before it is open use connections of their own.
+// Elsewhere the client uses HTTP/1.1, with up to 64 connections to a node.
 package tollgate
 
 import (

@@ -70,14 +70,22 @@ func TestThePrograms(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	programs := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllSubmatch(readme, -1)
+	example, err := os.ReadFile("examples/import/main.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var programs [][]byte
+	for _, block := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllSubmatch(readme, -1) {
+		programs = append(programs, block[1])
+	}
+	programs = append(programs, example)
 	prints := []string{"200 OK\n", "3 of 3 done, 0 failed, 0 under way, 0 queued, 0 retries <nil>\n"}
 	if len(programs) != len(prints) {
 		t.Fatal(len(programs))
 	}
 	for i, program := range programs {
 		directory := t.TempDir()
-		write(t, filepath.Join(directory, "main.go"), strings.ReplaceAll(string(program[1]), ":7602", fmt.Sprintf(":%d", port+2)))
+		write(t, filepath.Join(directory, "main.go"), strings.ReplaceAll(string(program), ":7602", fmt.Sprintf(":%d", port+2)))
 		write(t, filepath.Join(directory, "go.mod"), "module program\n\ngo 1.24\n\nrequire tollgate/client/go v0.0.0\n\nreplace tollgate/client/go => "+here+"\n")
 		run := exec.Command("go", "run", ".")
 		run.Dir = directory

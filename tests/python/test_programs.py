@@ -19,7 +19,7 @@ DONE = "call HubSpot now\n"
 def printed(language):
     """The programs in a language, by page. Those of one page belong together, in their order."""
     pages = {}
-    for page in [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]:
+    for page in [ROOT / "README.md", ROOT / "client/python/README.md", *sorted(ROOT.glob("docs/**/*.md"))]:
         blocks = re.findall(rf"^```{language}\n(.*?)^```$", page.read_text(), re.M | re.S)
         if blocks:
             pages[str(page.relative_to(ROOT))] = "\n".join(blocks)
@@ -68,14 +68,18 @@ def test_python_pasted_into_its_prompt(beside_dev, page):
     assert ended.stdout
 
 
-def check(run):
+def check(run, done=DONE):
     """Runs a program. One that finds no node on a machine that stands still is started again, and then not judged."""
     for _ in range(3):
         ended = run()
-        if ended.stdout.endswith(DONE):
+        if ended.stdout.endswith(done):
             return
         assert "UNAVAILABLE" in ended.stderr or "Unavailable" in ended.stderr, ended.stderr[-3000:]
     pytest.skip(f"no node answers: {ended.stderr[-500:]}")
+
+
+def test_python_stubs(beside_dev):
+    check(lambda: beside_dev(sys.executable, str(SETUP / "python" / "worker.py")), "<Response [200]>\nRESOURCE_NOT_FOUND\n")
 
 
 def test_node(beside_dev):

@@ -13,10 +13,10 @@ import grpc
 from tollgate.v1 import permit_pb2, permit_pb2_grpc, resource_pb2
 
 from conftest import slots
-from test_programs import ROOT
+from test_programs import SETUP
 
-# What docs/CLIENTS.md tells to use.
-RETRIES = ast.literal_eval(re.search(r"^RETRIES = (.*?\n)(?=\w)", (ROOT / "docs/CLIENTS.md").read_text(), re.M | re.S)[1])
+# The service config that the sample program recommends.
+RETRIES = ast.literal_eval(re.search(r"^RETRIES = (.*?\n)(?=[\w#])", (SETUP / "python/worker.py").read_text(), re.M | re.S)[1])
 
 
 class Link:

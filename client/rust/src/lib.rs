@@ -34,6 +34,33 @@
 //!
 //! The client works on threads of its own. It renews leases, releases permits that you drop, follows the leader, and repeats requests with their id,
 //! so that nothing is granted twice.
+//!
+//! # What a call can return
+//!
+//! * **A response** holds its slot until its body has ended. If you drop it unread, the client reads the rest, up to 1 MiB and for 5 s. A
+//!   `reqwest::Response` does this by itself and reads 256 KiB ahead, so you can collect small responses and read them later. Wrap any other
+//!   `http::Response` in `HeldBody::of`.
+//! * **Text, numbers and lists** mean that the vendor served the call. Otherwise return an error, as `error_for_status()?` does.
+//! * **A value of your own** goes beside an [`Answer`], which can also say what the call cost: `(Answer::new(200).cost(3), contact)`.
+//! * **`error_for_status()?`** loses the vendor's headers, so the next try waits for at least 10 s. Show the response to the permit first:
+//!   `permit.answered(request.send().await?).error_for_status()`.
+//! * **`anyhow::Error` and `Box<dyn Error>`**: end the call with `.await.map_err(CallError::into_std)?`. The first needs the feature `anyhow`.
+//!
+//! # Waiting and closing
+//!
+//! A call waits up to 90 s for its permit, and `Batcher` and `Pipeline` wait up to 25 hours. `Limiter::wait_up_to(Duration::MAX)` waits without end.
+//! Of the calls with the same resource, operation, consumer, subject and priority, 1,000 wait at the cluster. The others wait in your process, in order.
+//!
+//! A program that computes or blocks keeps its slots. If a busy task takes a permit too late, the client replaces the permit and logs a warning
+//! (`tracing`). Move long computations to `tokio::task::spawn_blocking`. For many small calls, use `Acquire::prefetch` or `Client::stream`.
+//!
+//! [`Client::close`] ends all waits, stops calls that hold slots, and waits up to 10 s until the cluster has everything back. A tokio runtime that ends
+//! waits for one second.
+//!
+//! # Proxies
+//!
+//! The address in `HTTP_PROXY` or `HTTPS_PROXY` must begin with `http://`. `Client::stream` needs HTTP/2 from end to end: with HAProxy, use
+//! `mode tcp`, or `proto h2` on each server.
 
 #![warn(missing_debug_implementations)]
 

@@ -1,4 +1,17 @@
 // Permits to call rate-limited APIs. The functions here use a client of the nodes in `TOLLGATE_NODES`.
+//
+// Closing. Call `await close()` on SIGTERM and before `process.exit()`. Waiting requests leave their queues, permits are
+// released, and running calls have 5 s to end (half of the client's `deadline`). Then `permit.signal` stops the calls that
+// hold slots, and the slots go back. Work that began before the close asks for no more permits and throws the reason
+// `CLOSED`; a pipeline first hands its tasks to `deadLetters`. A program that runs out of work returns its permits without it.
+//
+// Connections. All permits of a program share one HTTP/2 connection. Until it is open, at the start and after a failover,
+// requests use connections of their own: up to 32 for each resource, and 32 for releases. So do all requests behind a proxy
+// that speaks only HTTP/1.1, with a `fetch` of your own, and on edge runtimes. `HTTP_PROXY`, `HTTPS_PROXY` and `TOLLGATE_CA`
+// work from Node 20.16 on. Other runtimes need the certificate authorities in their own settings, such as `NODE_EXTRA_CA_CERTS`.
+//
+// Busy programs. Thousands of calls can wait at once. The client sends their requests in order, some at a time, and fewer
+// after a permit came too late. Compute in worker threads, so that permits arrive in time and leases are renewed.
 import type { FetchOptions } from "./call/fetch.js";
 import type { CallOptions } from "./call/options.js";
 import type { Work } from "./call/try.js";

@@ -5,6 +5,37 @@ import tollgate_client as tollgate
 client = tollgate.Client()
 with client.permit("salesforce/acme", max_wait=30) as permit:
     permit.answered(requests.post(url, json=contact))
+
+`PermitOptions` lists the options of a request. `AsyncClient` has the same methods for programs with an event loop.
+
+Using permits in time
+
+* Create your HTTP client once, before you ask for permits. `httpx.get` creates a new one for each call, which can take longer
+  than `permit.use_within`.
+* Long computations in an event loop or in threads delay permits, and the client returns those that arrive too late. Compute
+  in another process.
+* Thousands of tasks can ask at once. The client sends their requests in order, some at a time, so that permits arrive in time.
+
+Slots
+
+* Read or close every response body. Until then, the call holds its slot.
+* An `async` call is cancelled when its lease is lost. Nothing can stop a blocking call, so give it a timeout. Between the steps
+  of long work, call `permit.check()`, which raises `LeaseLost`.
+* A forked process has its own connections and permits. When a process ends, the client returns what it holds. In a SIGTERM
+  handler, call `client.close()`.
+
+HTTP libraries
+
+* httpx does not pass `verify`, `http2` and `proxy` on to a transport, so give them to `Transport`. With
+  `httpx.Client(proxy=…)`, requests bypass the transport and get no permits.
+* With requests, mount `tollgate_client.adapter.Adapter`: `session.mount(url, Adapter(client, "hubspot/acme"))`.
+* With aiohttp, return the response from `call`, or read it before `raise_for_status()`. That method drops the body, which may
+  say that the error is a rate limit.
+
+Pipelines
+
+`Pipeline.run` reads the tasks in your thread. If reading fails, no more calls begin: the tasks that were read go to
+`dead_letters`, and `run` raises the error.
 """
 
 from tollgate_client.answer import Answer

@@ -1,3 +1,8 @@
+// Asks for a permit with generated stubs instead of the client. Generate the stubs with:
+//
+//	go install google.golang.org/protobuf/cmd/protoc-gen-go@latest
+//	go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@latest
+//	protoc -I proto --go_out=. --go-grpc_out=. proto/tollgate/v1/*.proto
 package main
 
 import (
