@@ -82,6 +82,22 @@ def test_python_stubs(beside_dev):
     check(lambda: beside_dev(sys.executable, str(SETUP / "python" / "worker.py")), "<Response [200]>\nRESOURCE_NOT_FOUND\n")
 
 
+def test_the_example_preset_is_valid(beside_dev):
+    ended = beside_dev(os.environ["TOLLGATE"], "preset", "check", "deploy/preset.example.toml")
+    assert ended.returncode == 0, ended.stderr
+
+
+def test_the_backup_can_be_applied(beside_dev, tmp_path):
+    if shutil.which("jq") is None:
+        pytest.skip("jq is missing")
+    environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    (tmp_path / "tollgate").symlink_to(os.environ["TOLLGATE"])
+    script = 'cd "$1" && "$2" && tollgate resource apply --dry-run -f resources-*.toml'
+    ended = beside_dev("sh", "-c", script, "sh", str(tmp_path), str(ROOT / "deploy/backup.sh"), env=environment)
+    assert ended.returncode == 0, ended.stderr
+    assert "hubspot/acme" in ended.stdout
+
+
 def test_node(beside_dev):
     directory = build("node", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
     check(lambda: beside_dev("node", str(directory / "worker.js")))
