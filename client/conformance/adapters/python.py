@@ -16,6 +16,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
+
 import tollgate_client as tollgate
 
 
@@ -46,7 +47,7 @@ class Adapter:
         try:
             doing = getattr(self, order["do"])(order)
             end = await asyncio.wait_for(doing, None if give_up_after is None else give_up_after / 1000)
-        except TimeoutError as error:
+        except asyncio.TimeoutError as error:
             end, why = ("failed", repr(error)) if give_up_after is None else ("given up", None)
         except Exception as error:
             end, why = "denied" if isinstance(error, tollgate.Denied) else "failed", repr(error)
