@@ -47,6 +47,7 @@ kill-leaders COUNT="10":
 faults FIRST="1" COUNT="1000":
     TOLLGATE_SEED={{ FIRST }} TOLLGATE_SEEDS={{ COUNT }} cargo test --package tollgate-replica --test replica whatever
 
+# For all faults, this needs Linux, root and `apt install iproute2 strace libfaketime`.
 # Real processes under random faults for so many minutes; writes a report
 torture MINUTES="10" SEED="" REPORT="target/torture.md":
     cargo build --profile production --workspace --bins
