@@ -8,78 +8,79 @@ pub struct PeerBatch {
     /// Encoded `raft::eraftpb::Message`s, opaque to this layer.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub messages: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Sent with a batch every 200 ms, and when the disk turns low or has room again.
+    /// Sent every 200 ms, and whenever the disk runs low on space or recovers.
     #[prost(message, optional, tag = "3")]
     pub beat: ::core::option::Option<Beat>,
 }
-/// What a node says of itself now and then.
+/// A node's periodic status.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Beat {
-    /// Its wall clock, nanoseconds since the Unix epoch: the leader takes the median of a quorum.
+    /// The sender's wall clock, in nanoseconds since the Unix epoch. The leader uses the median of a quorum.
     #[prost(int64, tag = "1")]
     pub wall_unix_ns: i64,
-    /// A recently applied entry…
+    /// The index of a recently applied entry.
     #[prost(uint64, tag = "2")]
     pub digest_index: u64,
-    /// …and the digest of everything up to it. A node that has another digest at that index has diverged and stops.
+    /// The digest of everything up to that entry. A node with a different digest at that index has diverged, and stops.
     #[prost(uint64, tag = "3")]
     pub digest: u64,
-    /// Its disk has less room than its reserve: a leader that has as little does not hand over to it. Nodes of the version
-    /// before do not say so, and are taken to have room.
+    /// The sender's free disk space is below its reserve. A leader that is also low on space does not transfer leadership
+    /// to it. Older nodes do not set this field, so they count as having space.
     #[prost(bool, tag = "4")]
     pub disk_is_low: bool,
-    /// When it says so, by its monotonic clock.
+    /// When the sender sent this beat, by its monotonic clock.
     #[prost(message, optional, tag = "5")]
     pub told_at: ::core::option::Option<Moment>,
-    /// The moment of the receiver's that this node has last heard of: what is said here was said after it. Absent before any
-    /// was heard. What a wall clock showed at a time that nothing bounds does not count towards how long an outage was.
+    /// The latest `told_at` that the sender has received from the receiver, which proves that this beat is newer. Absent
+    /// until the sender has received one. A wall clock reading without such a bound does not count towards the length of
+    /// an outage.
     #[prost(message, optional, tag = "6")]
     pub heard: ::core::option::Option<Moment>,
-    /// The highest rules for log entries that it knows. 0: those of version 0.1.0.
+    /// The highest log version that the sender supports. 0: that of version 0.1.0.
     #[prost(uint32, tag = "7")]
     pub rules: u32,
 }
-/// What the monotonic clock of a process shows: to be repeated to it, and of no other use.
+/// A reading of a process's monotonic clock. Other processes only echo it back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Moment {
-    /// Drawn by the process when it starts.
+    /// A random number that the process draws when it starts.
     #[prost(fixed64, tag = "1")]
     pub process: u64,
-    /// Nanoseconds since it started.
+    /// Nanoseconds since the process started.
     #[prost(uint64, tag = "2")]
     pub monotonic_ns: u64,
 }
-/// Keeps the stream's return way alive; carries nothing.
+/// Keeps the response direction of the stream alive. Carries no data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerAck {}
-/// Calls handed on.
+/// Calls forwarded to the leader.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardBatch {
     /// The Raft group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
-    /// In the order in which they arrived.
+    /// The calls, in order of arrival.
     #[prost(message, repeated, tag = "2")]
     pub calls: ::prost::alloc::vec::Vec<ForwardedCall>,
-    /// Ids of earlier calls for which nobody waits any more: a deadline passed, or a client went away. There may be no reply
-    /// to them, and what they are granted is given back.
+    /// The ids of earlier calls whose deadline has passed or whose client has gone. The leader may not reply to them, and
+    /// returns any permit that it granted to them.
     #[prost(uint64, repeated, tag = "3")]
     pub cancelled: ::prost::alloc::vec::Vec<u64>,
 }
-/// One call handed on.
+/// One forwarded call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardedCall {
-    /// Chosen by the follower; names the call in the reply.
+    /// An id that the follower chooses. The reply has the same id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The encoded call, as the leader's replica takes it.
+    /// The call, encoded for the leader's replica.
     #[prost(bytes = "bytes", tag = "2")]
     pub call: ::prost::bytes::Bytes,
 }
 /// Replies to forwarded calls.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardReply {
-    /// In the order in which they were decided.
+    /// The replies, in the order of their decisions.
     #[prost(message, repeated, tag = "1")]
     pub outcomes: ::prost::alloc::vec::Vec<ForwardedOutcome>,
 }
@@ -96,10 +97,10 @@ pub struct ForwardedOutcome {
 pub mod forwarded_outcome {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Result {
-        /// The encoded reply, as the leader's replica gives it.
+        /// The encoded reply of the leader's replica.
         #[prost(bytes, tag = "2")]
         Reply(::prost::bytes::Bytes),
-        /// The encoded refusal of the replica: not the leader, overloaded, outcome unknown…
+        /// The encoded error of the replica, such as not the leader, overloaded or outcome unknown.
         #[prost(bytes, tag = "3")]
         Refusal(::prost::bytes::Bytes),
     }
@@ -120,7 +121,7 @@ pub struct SnapshotChunk {
     #[prost(uint64, tag = "4")]
     pub group_id: u64,
 }
-/// A snapshot arrived whole.
+/// The snapshot arrived complete.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotReceipt {}
 /// Generated client implementations.
@@ -134,27 +135,27 @@ pub mod peer_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Served on the peers' port. The caller introduces itself in the metadata of every call:
+    /// Served on the peer port. The caller identifies itself in the metadata of every call:
     ///
     /// * `tollgate-cluster`: the cluster's name;
-    /// * `tollgate-node`: its id;
-    /// * `tollgate-incarnation`: the random number, hex, that its data directory was born with;
-    /// * `tollgate-address`: host:port of its own PeerService, for a node that does not know it yet: one that joins, or one
-    ///  that was away while the caller was added;
-    /// * `tollgate-version`: its software version;
-    /// * `tollgate-peer-node`: the id of the node that it means to call;
-    /// * `tollgate-peer-incarnation`: the incarnation that it knows the called node by, absent when it knows none.
+    /// * `tollgate-node`: the caller's id;
+    /// * `tollgate-incarnation`: the random number, in hex, that was drawn when the caller's data directory was created;
+    /// * `tollgate-address`: host:port of the caller's PeerService. The called node needs it if it is joining, or was down
+    ///  while the caller was added;
+    /// * `tollgate-version`: the caller's software version;
+    /// * `tollgate-peer-node`: the id of the node that the caller wants to reach;
+    /// * `tollgate-peer-incarnation`: that node's incarnation, absent if the caller does not know it.
     ///
-    /// The answer's initial metadata introduces the called node by the first five.
+    /// The called node identifies itself with the first five keys in the initial metadata of the response.
     ///
-    /// A mismatch is FAILED_PRECONDITION with an ErrorInfo whose reason is one of the following, and whose metadata names in
-    /// `node` the node at fault:
+    /// A mismatch fails with FAILED_PRECONDITION and an ErrorInfo. Its metadata key `node` names the node at fault, and its
+    /// reason is one of:
     ///
-    /// * FOREIGN_CLUSTER: the two nodes are of different clusters;
-    /// * UNKNOWN_NODE: another node than the one meant answers at this address;
-    /// * REMOVED_NODE: the caller is not a member any more, and its id will never be one again;
-    /// * WIPED_DATA: a node came back with another data directory under an old id. It has lost what it acknowledged, and
-    ///  must be removed and added under a new id.
+    /// * FOREIGN_CLUSTER: the two nodes belong to different clusters;
+    /// * UNKNOWN_NODE: a different node listens at this address;
+    /// * REMOVED_NODE: the caller is no longer a member, and its id can never be reused;
+    /// * WIPED_DATA: a node came back under its old id with a different data directory. It has lost entries that it
+    ///  acknowledged, so you must remove it and add it under a new id.
     #[derive(Debug, Clone)]
     pub struct PeerServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -235,7 +236,8 @@ pub mod peer_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Raft messages, one way; the answer to one goes over the other node's own stream. Lossy by design: Raft repeats.
+        /// Carries Raft messages in one direction; the other node replies on its own stream. Messages can be lost, because
+        /// Raft resends them.
         pub async fn converse(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PeerBatch>,
@@ -260,7 +262,7 @@ pub mod peer_service_client {
                 .insert(GrpcMethod::new("tollgate.peer.v1.PeerService", "Converse"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Client calls that a follower hands to the leader, many in a message, answered as they are decided.
+        /// Carries batches of client calls from a follower to the leader. The leader replies to each call once it is decided.
         pub async fn forward(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ForwardBatch>,
@@ -285,7 +287,7 @@ pub mod peer_service_client {
                 .insert(GrpcMethod::new("tollgate.peer.v1.PeerService", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
-        /// A snapshot of the state, in chunks, for a follower too far behind for the log.
+        /// Sends a snapshot in chunks to a follower that is too far behind to catch up from the log.
         pub async fn install_snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotChunk>,
@@ -333,7 +335,8 @@ pub mod peer_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Raft messages, one way; the answer to one goes over the other node's own stream. Lossy by design: Raft repeats.
+        /// Carries Raft messages in one direction; the other node replies on its own stream. Messages can be lost, because
+        /// Raft resends them.
         async fn converse(
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerBatch>>,
@@ -344,38 +347,38 @@ pub mod peer_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Client calls that a follower hands to the leader, many in a message, answered as they are decided.
+        /// Carries batches of client calls from a follower to the leader. The leader replies to each call once it is decided.
         async fn forward(
             &self,
             request: tonic::Request<tonic::Streaming<super::ForwardBatch>>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
-        /// A snapshot of the state, in chunks, for a follower too far behind for the log.
+        /// Sends a snapshot in chunks to a follower that is too far behind to catch up from the log.
         async fn install_snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotChunk>>,
         ) -> std::result::Result<tonic::Response<super::SnapshotReceipt>, tonic::Status>;
     }
-    /// Served on the peers' port. The caller introduces itself in the metadata of every call:
+    /// Served on the peer port. The caller identifies itself in the metadata of every call:
     ///
     /// * `tollgate-cluster`: the cluster's name;
-    /// * `tollgate-node`: its id;
-    /// * `tollgate-incarnation`: the random number, hex, that its data directory was born with;
-    /// * `tollgate-address`: host:port of its own PeerService, for a node that does not know it yet: one that joins, or one
-    ///  that was away while the caller was added;
-    /// * `tollgate-version`: its software version;
-    /// * `tollgate-peer-node`: the id of the node that it means to call;
-    /// * `tollgate-peer-incarnation`: the incarnation that it knows the called node by, absent when it knows none.
+    /// * `tollgate-node`: the caller's id;
+    /// * `tollgate-incarnation`: the random number, in hex, that was drawn when the caller's data directory was created;
+    /// * `tollgate-address`: host:port of the caller's PeerService. The called node needs it if it is joining, or was down
+    ///  while the caller was added;
+    /// * `tollgate-version`: the caller's software version;
+    /// * `tollgate-peer-node`: the id of the node that the caller wants to reach;
+    /// * `tollgate-peer-incarnation`: that node's incarnation, absent if the caller does not know it.
     ///
-    /// The answer's initial metadata introduces the called node by the first five.
+    /// The called node identifies itself with the first five keys in the initial metadata of the response.
     ///
-    /// A mismatch is FAILED_PRECONDITION with an ErrorInfo whose reason is one of the following, and whose metadata names in
-    /// `node` the node at fault:
+    /// A mismatch fails with FAILED_PRECONDITION and an ErrorInfo. Its metadata key `node` names the node at fault, and its
+    /// reason is one of:
     ///
-    /// * FOREIGN_CLUSTER: the two nodes are of different clusters;
-    /// * UNKNOWN_NODE: another node than the one meant answers at this address;
-    /// * REMOVED_NODE: the caller is not a member any more, and its id will never be one again;
-    /// * WIPED_DATA: a node came back with another data directory under an old id. It has lost what it acknowledged, and
-    ///  must be removed and added under a new id.
+    /// * FOREIGN_CLUSTER: the two nodes belong to different clusters;
+    /// * UNKNOWN_NODE: a different node listens at this address;
+    /// * REMOVED_NODE: the caller is no longer a member, and its id can never be reused;
+    /// * WIPED_DATA: a node came back under its old id with a different data directory. It has lost entries that it
+    ///  acknowledged, so you must remove it and add it under a new id.
     #[derive(Debug)]
     pub struct PeerServiceServer<T> {
         inner: Arc<T>,

@@ -5,87 +5,89 @@ pub struct AcquirePermitRequest {
     /// The resource (vendor account) that you are about to call, such as `salesforce/acme`. Required.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// What you are about to do there, such as `search` or `batch/contacts`. It selects the limits that apply
-    /// (`Limit.operations`). At most 200 bytes. When it is empty, only limits for all operations apply. For misspelt ones,
-    /// see `Resource.unknown_operations`.
+    /// The operation that you are about to perform, such as `search` or `batch/contacts`. It selects the limits that apply
+    /// (`Limit.operations`). At most 200 bytes. Empty: only limits that cover all operations apply. To catch misspelt
+    /// operations, see `Resource.unknown_operations`.
     #[prost(string, tag = "2")]
     pub operation: ::prost::alloc::string::String,
-    /// What the call costs on limits without a dimension: 1 to 1,000,000,000,000. Default: the cost that the resource
-    /// states for the operation (`Resource.operation_costs`), else 1.
+    /// The cost of the call on limits without a dimension: 1 to 1,000,000,000,000. Default: the operation's cost in
+    /// `Resource.operation_costs`, otherwise 1.
     #[prost(uint64, optional, tag = "3")]
     pub cost: ::core::option::Option<u64>,
-    /// What the call uses of limits with a dimension, such as `input_tokens: 1200`. At most 16 entries of 0 to
-    /// 1,000,000,000,000. A limit whose dimension is not named here is debited nothing. A name that no limit of the
-    /// resource has is INVALID_ARGUMENT, so that a misspelt one is noticed.
+    /// How much the call uses of limits with a dimension, such as `input_tokens: 1200`. At most 16 entries, each 0 to
+    /// 1,000,000,000,000. The server does not debit a limit whose dimension you omit. To catch typos, a dimension that no
+    /// limit of the resource has fails with INVALID_ARGUMENT.
     #[prost(btree_map = "string, uint64", tag = "4")]
     pub amounts: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         u64,
     >,
-    /// Who asks: the workflow or service, such as `crm-sync`. At most 200 bytes. Required by limits with SCOPE_CONSUMER,
-    /// and selects the budget.
+    /// The workflow or service that makes the call, such as `crm-sync`. It selects the budget. At most 200 bytes. Required
+    /// by limits with SCOPE_CONSUMER.
     #[prost(string, tag = "5")]
     pub consumer: ::prost::alloc::string::String,
-    /// On whose behalf you call: an end user or a mailbox, such as `jane@acme.example`. At most 200 bytes. Required by
+    /// The end user or mailbox on whose behalf you call, such as `jane@acme.example`. At most 200 bytes. Required by
     /// limits with SCOPE_SUBJECT.
     #[prost(string, tag = "6")]
     pub subject: ::prost::alloc::string::String,
-    /// Which credential of the resource to use: one of `Resource.keys`. Leave it empty to have the server choose the one
-    /// with the most left of its own limits. It passes over keys that are paused, draining or disabled.
+    /// The credential to use: one of `Resource.keys`. Empty: the server chooses the key with the most room in its own
+    /// limits, and skips keys that are paused, draining or disabled.
     #[prost(string, tag = "7")]
     pub key: ::prost::alloc::string::String,
-    /// How urgent the call is. It decides who goes first among those that wait. Default PRIORITY_MEDIUM.
+    /// How urgent the call is. Waiting requests with a higher priority go first. Default PRIORITY_MEDIUM.
     #[prost(enumeration = "Priority", tag = "8")]
     pub priority: i32,
-    /// How long the request may wait for its turn: up to 1 hour. Default 0: answer now. The answer is a permit, or a
-    /// denial when `max_wait` or the call's deadline is almost over. Cancel the call to leave the queue.
+    /// How long the request may wait for its turn: up to 1 hour. Default 0: do not wait. The server returns a permit, or a
+    /// denial shortly before `max_wait` or the call's deadline expires. Cancel the call to leave the queue.
     ///
-    /// The order is: priority, then fair shares between consumers (by `Budget.weight`), then arrival. Nobody overtakes the
-    /// one who is next at the same limit, however little they ask for. To keep low priorities from starving, every fourth
-    /// permit of a limit goes to the oldest request that has waited for longer than `Resource.ageing`.
+    /// The queue is ordered by priority, then by fair shares between consumers (`Budget.weight`), then by arrival. A
+    /// request never overtakes the next one in line for the same limit, however little it needs. To keep low priorities
+    /// from starving, every fourth permit of a limit goes to the oldest request that has waited longer than
+    /// `Resource.ageing`.
     #[prost(message, optional, tag = "9")]
     pub max_wait: ::core::option::Option<::prost_types::Duration>,
-    /// How long a permit holds its slots unless it is renewed or released: 1 ms to `Concurrency.lease_max`. Default
-    /// `Concurrency.lease_default`. Of several limits the shortest counts. Without a concurrency limit it has no effect
-    /// (up to 24 hours are accepted).
+    /// How long the permit holds its slots unless you renew or release it: 1 ms to `Concurrency.lease_max`. Default
+    /// `Concurrency.lease_default`. With several concurrency limits, the shortest value applies. Without one, this field
+    /// has no effect and accepts up to 24 hours.
     #[prost(message, optional, tag = "10")]
     pub lease: ::core::option::Option<::prost_types::Duration>,
-    /// Makes it safe to repeat the request: the same id returns the same permit, and nothing is debited again. Use a new
-    /// random UUID for each permit that you want: 1 to 128 bytes, unique across all resources. Ids are remembered for 10
-    /// minutes after the grant, and the last 1,000,000 of them. Denials are not remembered. Without an id, a request with
-    /// an unknown outcome cannot be repeated safely.
+    /// An idempotency key: a retry with the same id returns the same permit and debits nothing more. Use a new random UUID
+    /// for each permit. 1 to 128 bytes, unique across all resources. The server remembers an id for 10 minutes after the
+    /// grant, and at most the last 1,000,000 ids. It does not remember denials. Without an id, you cannot safely retry a
+    /// request whose outcome is unknown.
     #[prost(string, tag = "11")]
     pub request_id: ::prost::alloc::string::String,
-    /// The number of this try of the same request_id: 0 or 1 for the first. Count it up if you repeat requests yourself. A
-    /// gRPC retry policy needs no count.
+    /// The attempt number for this request_id: 0 or 1 for the first attempt. Increment it if you retry requests yourself.
+    /// A gRPC retry policy does not need it.
     #[prost(uint32, tag = "12")]
     pub attempt: u32,
-    /// For a repeated request with `max_wait`: how long ago you sent the first try. The request then keeps its turn. It
-    /// counts as part of `max_wait`. Default 0.
+    /// When you retry a request with `max_wait`: the time since you sent the first attempt. The request then keeps its
+    /// place in the queue. This time counts towards `max_wait`. Default 0.
     #[prost(message, optional, tag = "13")]
     pub waited_for: ::core::option::Option<::prost_types::Duration>,
-    /// Other resources that would do as well, in order of preference, such as several enrichment providers. At most 8. The
-    /// first one that has room is taken; if none has, and `max_wait` is set, the first that comes free. Only that one is
-    /// debited, and `GrantedPermit.resource` names it.
+    /// Other resources that can serve the call, in order of preference, such as several enrichment providers. At most 8.
+    /// The server picks the first resource that has room. If none has room and `max_wait` is set, it picks the first that
+    /// becomes free. It debits only that resource, and names it in `GrantedPermit.resource`.
     #[prost(message, repeated, tag = "14")]
     pub alternatives: ::prost::alloc::vec::Vec<Alternative>,
-    /// A name for the call that others may want to make at the same moment, such as `contact/42` or the id of a webhook
-    /// event: 1 to 256 bytes. One of the requests with the same key gets the permit. The others wait (`max_wait`), or are
+    /// Identifies a call that several workers may want to make at the same time, such as `contact/42` or the id of a
+    /// webhook event: 1 to 256 bytes. Only one request with this key gets a permit. The others wait (`max_wait`), or are
     /// denied with DENIAL_REASON_CALL_UNDER_WAY.
     ///
-    /// Release the permit with a `result`, and the others are answered with that, as is everybody who asks within
-    /// `result_ttl`. If it is released without a result, or its lease runs out, the next one gets a permit. Such a permit
-    /// always has a lease: 60 s by default where it holds no slots.
+    /// If you release the permit with a `result`, the waiting requests get that result, and so does every request within
+    /// `result_ttl`. If you release it without a result, or its lease expires, the next request gets a permit. A permit
+    /// with a coalesce_key always has a lease: 60 s by default if it holds no slots.
     ///
-    /// Only the resource and this key tell calls apart, so the key must say all that makes a difference to the result. Not
-    /// allowed with `alternatives`, nor in AcquirePermits.
+    /// The server tells calls apart only by the resource and this key, so the key must include everything that affects the
+    /// result. Not allowed with `alternatives`, or in AcquirePermits.
     #[prost(string, tag = "15")]
     pub coalesce_key: ::prost::alloc::string::String,
 }
-/// Another resource that would do as well. Consumer, subject, priority and lease are those of the request.
+/// Another resource that can serve the call. It uses the request's consumer, subject, priority and lease.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Alternative {
-    /// The resource. Required. One that is named before, also as that of the request, is ignored.
+    /// The resource. Required. The server ignores an alternative whose resource the request or an earlier alternative
+    /// already names.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
     /// As AcquirePermitRequest.operation.
@@ -104,7 +106,7 @@ pub struct Alternative {
     #[prost(string, tag = "5")]
     pub key: ::prost::alloc::string::String,
 }
-/// The answer to one request.
+/// The decision on one request.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcquirePermitResponse {
     /// Exactly one is set.
@@ -128,51 +130,51 @@ pub mod acquire_permit_response {
         Result(super::SharedResult),
     }
 }
-/// The result of a call that was made for several requests.
+/// The result of one call that served several requests.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SharedResult {
-    /// `ReleasePermitRequest.result` of the one who made the call. May be empty.
+    /// The `ReleasePermitRequest.result` of the worker that made the call. May be empty.
     #[prost(bytes = "vec", tag = "1")]
     pub result: ::prost::alloc::vec::Vec<u8>,
-    /// How long ago it was released.
+    /// The time since that worker released its permit.
     #[prost(message, optional, tag = "2")]
     pub age: ::core::option::Option<::prost_types::Duration>,
-    /// How long the request waited for it, `waited_for` included.
+    /// How long this request waited for the result, including `waited_for`.
     #[prost(message, optional, tag = "3")]
     pub waited: ::core::option::Option<::prost_types::Duration>,
 }
 /// A permit to make one call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GrantedPermit {
-    /// Names the permit in RenewPermit and ReleasePermit.
+    /// Identifies the permit in RenewPermit and ReleasePermit.
     #[prost(string, tag = "1")]
     pub permit_id: ::prost::alloc::string::String,
     /// The credential to use: one of `Resource.keys`. Empty when the resource has none.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
-    /// How long the call may still be sent to the vendor. It counts from when you sent the request (its first try), plus
-    /// `waited`. If it is over, release the permit with OUTCOME_NOT_SENT and ask for another one. Absent: there is no such
-    /// bound.
+    /// How long you have to send the call to the vendor. Count from when you sent the first attempt of the request, plus
+    /// `waited`. If this time has passed, release the permit with OUTCOME_NOT_SENT and request a new one. Absent: there is
+    /// no deadline.
     #[prost(message, optional, tag = "3")]
     pub use_within: ::core::option::Option<::prost_types::Duration>,
-    /// How long the permit holds its slots. It counts from when you sent the request (its first try), plus `waited`. Renew
-    /// the permit before that, or stop the call: then somebody else may have the slot. Absent: it holds no slots. 0 in a
-    /// repeated answer: it has ended.
+    /// How long the permit holds its slots. Count from when you sent the first attempt of the request, plus `waited`.
+    /// Before the lease expires, renew the permit or stop the call, because another request may then get the slot. Absent:
+    /// the permit holds no slots. 0 in a replayed response: the permit has ended.
     #[prost(message, optional, tag = "4")]
     pub lease: ::core::option::Option<::prost_types::Duration>,
-    /// The slots that it holds, one for each concurrency limit that applies.
+    /// The slots that the permit holds, one for each concurrency limit that applies.
     #[prost(message, repeated, tag = "5")]
     pub slots: ::prost::alloc::vec::Vec<Slot>,
-    /// What is left of each limit that applies, after this grant. Empty in a repeated answer.
+    /// The state of each limit that applies, after this grant. Empty in a replayed response.
     #[prost(message, repeated, tag = "6")]
     pub usage: ::prost::alloc::vec::Vec<LimitUsage>,
-    /// This permit was granted to the same request_id before. Nothing was debited again.
+    /// True if an earlier request with the same request_id was granted this permit. Nothing was debited again.
     #[prost(bool, tag = "7")]
     pub replayed: bool,
-    /// The resource that the permit is for: that of the request, or one of its alternatives.
+    /// The resource that the permit is for: the requested resource, or one of the alternatives.
     #[prost(string, tag = "8")]
     pub resource: ::prost::alloc::string::String,
-    /// How long the request waited for its turn, `waited_for` included.
+    /// How long the request waited in the queue, including `waited_for`.
     #[prost(message, optional, tag = "9")]
     pub waited: ::core::option::Option<::prost_types::Duration>,
 }
@@ -182,11 +184,11 @@ pub struct Slot {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// Which of the slots, from 0 on. It can be above the limit's number of slots after that was lowered, or with
+    /// The slot's number, starting at 0. It can exceed the limit's number of slots after you lower that number, or with
     /// `Concurrency.counts_after`.
     #[prost(uint32, tag = "2")]
     pub index: u32,
-    /// Rises with each new holder of the same index, so index and generation together are a fencing token: a store that
+    /// Increases with each new holder of the same index. Together, index and generation are a fencing token: a store that
     /// remembers the highest generation of each index can refuse a holder whose lease has ended.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
@@ -197,47 +199,47 @@ pub struct LimitUsage {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// The capacity, amount or number of slots that is in force: as defined, or less where the vendor allows less.
+    /// The effective capacity, amount or number of slots: the defined value, or less if the vendor allows less.
     #[prost(uint64, tag = "2")]
     pub amount: u64,
-    /// How much could be granted now. Below zero when calls cost more than they had acquired.
+    /// How much the limit can grant now. Negative if calls cost more than they acquired.
     #[prost(int64, tag = "3")]
     pub available: i64,
-    /// The limit is only watched, not enforced.
+    /// True if the limit is only observed, not enforced.
     #[prost(bool, tag = "4")]
     pub shadow: bool,
-    /// Only for such a limit: if it were enforced, this request would have been denied.
+    /// For a shadow limit: true if enforcing it would have denied this request.
     #[prost(bool, tag = "5")]
     pub would_deny: bool,
 }
-/// Why there is no permit, and when to ask again.
+/// Why the request was denied, and when to retry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeniedPermit {
-    /// The kind of reason.
+    /// Why the request was denied.
     #[prost(enumeration = "DenialReason", tag = "1")]
     pub reason: i32,
-    /// The limit that holds the request up. Of several, the one that has room last. Empty when the reason is not a limit.
+    /// The limit that blocks the request. If several do, the one that has room last. Empty if the reason is not a limit.
     #[prost(string, tag = "2")]
     pub limit: ::prost::alloc::string::String,
     /// Every limit that has no room for the request now.
     #[prost(message, repeated, tag = "3")]
     pub exhausted: ::prost::alloc::vec::Vec<ExhaustedLimit>,
-    /// How long until there is room, if nobody else asks meanwhile. Do not ask sooner. When many clients are denied
-    /// together, add a random wait. Absent: only an operator can end it (a pause without an end, a disabled key, or a
-    /// limit that is lower than the request needs). Then ask again now and then.
+    /// How long until there is room, assuming no other requests. Do not retry sooner, and add jitter if many clients are
+    /// denied together. Absent: only an operator can lift the denial (an indefinite pause, a disabled key, or a limit that
+    /// is lower than the request needs). In that case, retry occasionally.
     #[prost(message, optional, tag = "4")]
     pub retry_after: ::core::option::Option<::prost_types::Duration>,
-    /// With DENIAL_REASON_PAUSED: the pause. Of several, the one that ends last.
+    /// With DENIAL_REASON_PAUSED: the pause. If there are several, the one that ends last.
     #[prost(message, optional, tag = "5")]
     pub pause: ::core::option::Option<Pause>,
-    /// With DENIAL_REASON_PAUSED, DENIAL_REASON_CIRCUIT_OPEN and DENIAL_REASON_PACED: the key that is affected. Empty when
-    /// it is the whole resource, or a `limit`.
+    /// With DENIAL_REASON_PAUSED, DENIAL_REASON_CIRCUIT_OPEN and DENIAL_REASON_PACED: the affected key. Empty if the
+    /// denial applies to the whole resource, or to a `limit`.
     #[prost(string, tag = "6")]
     pub paused_key: ::prost::alloc::string::String,
     /// The resource that this denial is about. With alternatives: the one that has room first.
     #[prost(string, tag = "7")]
     pub resource: ::prost::alloc::string::String,
-    /// How long the request waited for its turn, `waited_for` included.
+    /// How long the request waited in the queue, including `waited_for`.
     #[prost(message, optional, tag = "8")]
     pub waited: ::core::option::Option<::prost_types::Duration>,
     /// With DENIAL_REASON_BUDGET_EXHAUSTED: the consumer's budget. Empty when it has none.
@@ -246,15 +248,15 @@ pub struct DeniedPermit {
     /// With DENIAL_REASON_CIRCUIT_OPEN: the state of the circuit breaker.
     #[prost(message, optional, boxed, tag = "10")]
     pub circuit: ::core::option::Option<::prost::alloc::boxed::Box<Circuit>>,
-    /// With DENIAL_REASON_PACED: how slowly permits are granted.
+    /// With DENIAL_REASON_PACED: the reduced rate.
     #[prost(message, optional, boxed, tag = "11")]
     pub pace: ::core::option::Option<::prost::alloc::boxed::Box<Pace>>,
-    /// With DENIAL_REASON_PAUSED and DENIAL_REASON_PACED, when the vendor refused calls like this one: only these calls
-    /// are affected. Absent: all with the `paused_key`, or all of the resource.
+    /// With DENIAL_REASON_PAUSED and DENIAL_REASON_PACED, if the vendor refused calls like this one: the affected calls.
+    /// Absent: all calls with the `paused_key` are affected, or all calls to the resource.
     #[prost(message, optional, boxed, tag = "12")]
     pub calls: ::core::option::Option<::prost::alloc::boxed::Box<CallScope>>,
 }
-/// The calls that have all of these labels. An empty label stands for any.
+/// Selects the calls that have all of these labels. An empty label matches any value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CallScope {
     /// See AcquirePermitRequest for these labels.
@@ -273,15 +275,15 @@ pub struct Circuit {
     /// Whether permits are granted.
     #[prost(enumeration = "CircuitState", tag = "1")]
     pub state: i32,
-    /// Open: how long until the vendor is tried again. Half-open with all probes out: how long until the first one is
-    /// given up, at the latest.
+    /// Open: the time until the server lets probes through. Half-open with all probes in flight: the longest time until
+    /// the first probe times out.
     #[prost(message, optional, tag = "2")]
     pub left: ::core::option::Option<::prost_types::Duration>,
-    /// How often it has opened since it was last closed.
+    /// How many times the circuit has opened since it was last closed.
     #[prost(uint32, tag = "3")]
     pub times_opened: u32,
-    /// Failures since the last success. While the circuit is not closed, this and the next two are as they were when it
-    /// opened.
+    /// Failures since the last success. While the circuit is not closed, this field, `calls` and `failures` keep the
+    /// values that they had when it opened.
     #[prost(uint32, tag = "4")]
     pub failures_in_row: u32,
     /// Calls in `CircuitBreaker.window`.
@@ -290,43 +292,44 @@ pub struct Circuit {
     /// How many of them failed.
     #[prost(uint64, tag = "6")]
     pub failures: u64,
-    /// Half-open: probes without an outcome yet.
+    /// Half-open: probes that have no outcome yet.
     #[prost(uint32, tag = "7")]
     pub probes_out: u32,
     /// Half-open: probes that succeeded.
     #[prost(uint32, tag = "8")]
     pub probes_succeeded: u32,
-    /// How long it has not been closed. Absent while it is closed, or when it is not known.
+    /// The time since the circuit was last closed. Absent if it is closed, or if the time is unknown.
     #[prost(message, optional, tag = "9")]
     pub open_for: ::core::option::Option<::prost_types::Duration>,
-    /// The last failure, when it is not closed. Absent when it is not known.
+    /// If the circuit is not closed: the outcome of the last failed call. Absent if it is unknown.
     #[prost(enumeration = "Outcome", tag = "10")]
     pub opened_by: i32,
 }
-/// Permits are granted at a rate that rises evenly. Limits hold as ever.
+/// A reduced rate of grants that rises linearly. All limits still apply.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pace {
-    /// The rate now, in millionths of a unit a second. The unit is cost, or the limit's dimension.
+    /// The current rate, in millionths of a unit per second. The unit is cost, or the limit's dimension.
     #[prost(uint64, tag = "1")]
     pub micros_per_second: u64,
-    /// The rate at the end.
+    /// The final rate.
     #[prost(uint64, tag = "2")]
     pub full_micros_per_second: u64,
-    /// How long until then.
+    /// The time until the final rate is reached.
     #[prost(message, optional, tag = "3")]
     pub full_in: ::core::option::Option<::prost_types::Duration>,
-    /// Why permits are granted slowly.
+    /// Why the rate is reduced.
     #[prost(enumeration = "PaceCause", tag = "4")]
     pub cause: i32,
 }
-/// No permits are granted for a while, because an operator or the vendor wants it. Permits that were granted before can
-/// be renewed and released.
+/// A period in which the server grants no permits, at the request of an operator or the vendor. You can still renew and
+/// release existing permits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pause {
-    /// How long it still lasts. Absent: until somebody ends it.
+    /// The remaining time. Absent: the pause lasts until an operator ends it.
     #[prost(message, optional, tag = "1")]
     pub left: ::core::option::Option<::prost_types::Duration>,
-    /// Why, for people: what the operator said, or what the vendor answered, such as `hubspot answered 429`. May be empty.
+    /// A human-readable reason: the operator's text, or the vendor's response, such as `hubspot answered 429`. May be
+    /// empty.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -336,41 +339,40 @@ pub struct ExhaustedLimit {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// The key, consumer or subject that it counts for. Empty for a limit of the whole resource.
+    /// The key, consumer or subject whose counter has no room. Empty for a limit of the whole resource.
     #[prost(string, tag = "2")]
     pub scope_value: ::prost::alloc::string::String,
-    /// The capacity, amount or number of slots that is in force.
+    /// The effective capacity, amount or number of slots.
     #[prost(uint64, tag = "3")]
     pub amount: u64,
-    /// How much could be granted now. Below zero when calls cost more than they had acquired.
+    /// How much the limit can grant now. Negative if calls cost more than they acquired.
     #[prost(int64, tag = "4")]
     pub available: i64,
     /// How much the request needs.
     #[prost(uint64, tag = "5")]
     pub requested: u64,
-    /// How long until this limit has room. Absent: not before an operator changes something, because the vendor allows
-    /// less than the request needs.
+    /// How long until this limit has room. Absent: the vendor allows less than the request needs, so an operator must act.
     #[prost(message, optional, tag = "6")]
     pub retry_after: ::core::option::Option<::prost_types::Duration>,
-    /// Set when a budget holds the request up, not the limit itself.
+    /// Set if a budget blocks the request, rather than the limit itself.
     #[prost(enumeration = "BudgetCause", tag = "7")]
     pub budget_cause: i32,
 }
-/// Many requests at once.
+/// A batch of requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcquirePermitsRequest {
     /// 1 to 1,000 independent requests.
     #[prost(message, repeated, tag = "1")]
     pub requests: ::prost::alloc::vec::Vec<AcquirePermitRequest>,
 }
-/// The answers, in the order of the requests.
+/// The results, in the order of the requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcquirePermitsResponse {
     /// One for each request.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<AcquirePermitResult>,
 }
-/// The answer to one request of a batch.
+/// The result of one request in a batch.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcquirePermitResult {
     /// Exactly one is set.
@@ -385,27 +387,27 @@ pub mod acquire_permit_result {
         /// Granted or denied.
         #[prost(message, tag = "1")]
         Response(super::AcquirePermitResponse),
-        /// The error that AcquirePermit would have failed with.
+        /// The error that AcquirePermit would have returned.
         #[prost(message, tag = "2")]
         Error(super::CallError),
     }
 }
-/// A gRPC error of one call among many.
+/// The gRPC error of one call in a batch or stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CallError {
     /// The gRPC status code (google.rpc.Code), such as 3 for INVALID_ARGUMENT.
     #[prost(int32, tag = "1")]
     pub code: i32,
-    /// What went wrong and what to do, for people.
+    /// A human-readable description of what went wrong and what to do.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// What went wrong, for programs: the reason of the `google.rpc.ErrorInfo`, such as REQUEST_ID_REUSED.
+    /// The machine-readable reason, as in `google.rpc.ErrorInfo`, such as REQUEST_ID_REUSED.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// With INVALID_ARGUMENT: the field that is wrong, such as `amounts\["input_tokens"\]`.
+    /// With INVALID_ARGUMENT: the invalid field, such as `amounts\["input_tokens"\]`.
     #[prost(string, tag = "4")]
     pub field: ::prost::alloc::string::String,
-    /// How long to wait before you try again. Absent when waiting does not help.
+    /// How long to wait before you retry. Absent if waiting does not help.
     #[prost(message, optional, tag = "5")]
     pub retry_after: ::core::option::Option<::prost_types::Duration>,
 }
@@ -415,15 +417,15 @@ pub struct RenewPermitRequest {
     /// `GrantedPermit.permit_id`. Required.
     #[prost(string, tag = "1")]
     pub permit_id: ::prost::alloc::string::String,
-    /// The new lease, from now: 1 ms to `Concurrency.lease_max`. Default `Concurrency.lease_default`. Of several limits
-    /// the shortest counts.
+    /// The new lease, starting now: 1 ms to `Concurrency.lease_max`. Default `Concurrency.lease_default`. With several
+    /// concurrency limits, the shortest value applies.
     #[prost(message, optional, tag = "2")]
     pub lease: ::core::option::Option<::prost_types::Duration>,
 }
 /// The extended lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewPermitResponse {
-    /// How long the permit now lives, counted from when you sent the renewal.
+    /// How long the lease now lasts, counted from when you sent the renewal.
     #[prost(message, optional, tag = "1")]
     pub lease: ::core::option::Option<::prost_types::Duration>,
 }
@@ -433,124 +435,125 @@ pub struct ReleasePermitRequest {
     /// `GrantedPermit.permit_id`. Required.
     #[prost(string, tag = "1")]
     pub permit_id: ::prost::alloc::string::String,
-    /// How the vendor call ended. Default: what `feedback` says, else OUTCOME_OK.
+    /// How the vendor call ended. Default: derived from `feedback`, otherwise OUTCOME_OK.
     #[prost(enumeration = "Outcome", tag = "2")]
     pub outcome: i32,
-    /// What the call really cost: 0 to 1,000,000,000,000. The difference from what was acquired is debited or given back.
-    /// Default: as acquired, or more if the vendor says so in `feedback`.
+    /// The actual cost of the call: 0 to 1,000,000,000,000. The server debits or refunds the difference from the acquired
+    /// cost. Default: the acquired cost, or more if the vendor reports more in `feedback`.
     #[prost(uint64, optional, tag = "3")]
     pub cost: ::core::option::Option<u64>,
-    /// What the call really used by dimension, such as `output_tokens: 842`. At most 16 entries of 0 to 1,000,000,000,000.
-    /// A dimension that is not named stays as acquired. A name that no limit has is INVALID_ARGUMENT: the permit is then
-    /// still held, so correct the name and release it again.
+    /// The actual use by dimension, such as `output_tokens: 842`. At most 16 entries, each 0 to 1,000,000,000,000. A
+    /// dimension that you omit keeps its acquired amount. A dimension that no limit has fails with INVALID_ARGUMENT. You
+    /// then still hold the permit, so correct the name and release it again.
     #[prost(btree_map = "string, uint64", tag = "4")]
     pub amounts: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         u64,
     >,
-    /// What the vendor answered. All workers adapt to it: see ReportFeedback.
+    /// The vendor's response. All workers adapt to it: see ReportFeedback.
     #[prost(message, optional, tag = "5")]
     pub feedback: ::core::option::Option<VendorFeedback>,
-    /// With a `coalesce_key`: the result of the call, for the others who wait for it. Any 0 to 16,384 bytes; an empty
-    /// result is one, too. Allowed with OUTCOME_OK, and with OUTCOME_CLIENT_ERROR where that is an answer (there is no
-    /// such record). Without a result, or when `feedback` is a refusal or a failure, the next one with the key gets a
-    /// permit.
+    /// With a `coalesce_key`: the result of the call, for the requests that are waiting for it. Any 0 to 16,384 bytes; an
+    /// empty value also counts as a result. Allowed with OUTCOME_OK, and with OUTCOME_CLIENT_ERROR if the error is a valid
+    /// answer, such as "no such record". Without a result, or if `feedback` is a refusal or a failure, the next request
+    /// with the key gets a permit.
     ///
-    /// Results can be dropped early: a resource keeps 10,000 of them (16 MiB), the cluster 100,000 (64 MiB).
+    /// The server can drop results early: a resource keeps 10,000 results (16 MiB), and the cluster 100,000 (64 MiB).
     #[prost(bytes = "vec", optional, tag = "8")]
     pub result: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// How long to keep the result: 5 s to 30 days. Default 5 s. Only with a `result`.
     #[prost(message, optional, tag = "9")]
     pub result_ttl: ::core::option::Option<::prost_types::Duration>,
 }
-/// What the vendor answered, unchanged. The vendor's preset knows which parts matter.
+/// The vendor's response, unmodified. The vendor's preset selects the parts that matter.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VendorFeedback {
-    /// The HTTP status. Required, unless `outcome` says that there was no answer.
+    /// The HTTP status. Required, unless `outcome` says that there was no response.
     #[prost(uint32, tag = "1")]
     pub status: u32,
-    /// The headers as they came, names in any case. Leave out secrets such as `set-cookie` and `authorization`. Headers
-    /// that are not needed are ignored.
+    /// The response headers. Names are case-insensitive. Omit secrets such as `set-cookie` and `authorization`. The server
+    /// ignores headers that it does not need.
     #[prost(btree_map = "string, string", tag = "2")]
     pub headers: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The error code in the body, such as `REQUEST_LIMIT_EXCEEDED`. Empty: it is looked for in `body`.
+    /// The error code from the body, such as `REQUEST_LIMIT_EXCEEDED`. Empty: the server looks for it in `body`.
     #[prost(string, tag = "3")]
     pub error_code: ::prost::alloc::string::String,
-    /// Whose preset reads the answer, such as `hubspot` (`tollgate preset list` shows them). Empty: that of the resource
-    /// (`FeedbackRules.vendor`). Without a preset, the status and Retry-After are read.
+    /// The preset that parses the response, such as `hubspot` (see `tollgate preset list`). Empty: the resource's preset
+    /// (`FeedbackRules.vendor`). Without a preset, the server reads only the status and Retry-After.
     #[prost(string, tag = "4")]
     pub vendor: ::prost::alloc::string::String,
-    /// The body of an error as it came, if it has at most 8 KiB, so that you need not know where the vendor puts its error
-    /// code. Also that of a 200 that may be a refusal, as with GraphQL. It is not stored.
+    /// The unmodified body of an error response, if it is at most 8 KiB. With it, you do not need to know where the vendor
+    /// puts its error code. Also send the body of a 200 response that may be a refusal, as with GraphQL. The server does
+    /// not store it.
     #[prost(bytes = "vec", tag = "5")]
     pub body: ::prost::alloc::vec::Vec<u8>,
 }
-/// What a vendor answered to a call.
+/// The vendor's response to one call.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportFeedbackRequest {
     /// The resource that you called. Required.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The key that you called it with. Empty: that of the permit, if it is remembered (each resource remembers the last
-    /// 1,000 that were released). Without a permit: the whole resource.
+    /// The key that you used. Empty: the permit's key, if the server remembers the permit (each resource remembers its
+    /// last 1,000 released permits). Empty without a permit: the whole resource.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
-    /// The answer. Required, unless `outcome` says that there was none.
+    /// The response. Required, unless `outcome` says that there was none.
     #[prost(message, optional, tag = "3")]
     pub feedback: ::core::option::Option<VendorFeedback>,
-    /// The permit of the call, if it had one. It may have ended. With it, late reports are put in order, and one call
-    /// counts once, however often it is reported.
+    /// The call's permit, if it had one. The permit may have ended. The server uses it to order late reports, and to count
+    /// each call once however often you report it.
     #[prost(string, tag = "4")]
     pub permit_id: ::prost::alloc::string::String,
-    /// How the call ended. Default: what `feedback` says.
+    /// How the call ended. Default: derived from `feedback`.
     #[prost(enumeration = "Outcome", tag = "5")]
     pub outcome: i32,
-    /// What the call was for, as AcquirePermitRequest.operation. Some vendors say that only a limit of some operations, of
-    /// a consumer or of a subject is exhausted. With these three fields only the requests that it applies to have to wait,
-    /// not all.
+    /// The call's operation, as in AcquirePermitRequest.operation. Some vendors report that a limit is exhausted only for
+    /// certain operations, one consumer or one subject. If you set `operation`, `consumer` and `subject`, only the
+    /// requests that this limit applies to have to wait.
     #[prost(string, tag = "6")]
     pub operation: ::prost::alloc::string::String,
-    /// Who called, as AcquirePermitRequest.consumer.
+    /// The call's consumer, as in AcquirePermitRequest.consumer.
     #[prost(string, tag = "7")]
     pub consumer: ::prost::alloc::string::String,
-    /// On whose behalf, as AcquirePermitRequest.subject.
+    /// The call's subject, as in AcquirePermitRequest.subject.
     #[prost(string, tag = "8")]
     pub subject: ::prost::alloc::string::String,
 }
-/// How the answer was understood.
+/// How the server interpreted the vendor's response.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportFeedbackResponse {
-    /// The vendor refused the call because of a limit: try it again, with a new permit.
+    /// True if the vendor refused the call because of a limit. Retry the call with a new permit.
     #[prost(bool, tag = "1")]
     pub limited: bool,
-    /// How long no permits are granted because of this answer. Absent: it does not say to wait.
+    /// How long the server grants no permits because of this response. Absent: the response does not ask for a wait.
     #[prost(message, optional, tag = "2")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
-    /// Headers whose values made no sense. At most 16.
+    /// Headers whose values were invalid. At most 16.
     #[prost(string, repeated, tag = "3")]
     pub ignored_headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What became of work since the last report.
+/// The results of work since the last report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportWorkRequest {
-    /// The resource that it was for. Required.
+    /// The resource that the work was for. Required.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// Tasks that failed for good: nobody tries them again unless a person sees to it. 0 to 1,000,000,000.
+    /// Tasks that failed permanently and will not be retried without manual action: 0 to 1,000,000,000.
     #[prost(uint64, tag = "2")]
     pub dead_letters: u64,
-    /// Records that were sent many with one call, and that the vendor took. 0 to 1,000,000,000.
+    /// Records sent in batches that the vendor accepted: 0 to 1,000,000,000.
     #[prost(uint64, tag = "3")]
     pub batch_records_done: u64,
-    /// Records that were sent many with one call, and failed: each by itself, or all with their call. They are not among
-    /// `batch_records_done`. 0 to 1,000,000,000.
+    /// Records sent in batches that failed, individually or with their whole batch: 0 to 1,000,000,000. Do not include
+    /// them in `batch_records_done`.
     #[prost(uint64, tag = "4")]
     pub batch_records_failed: u64,
 }
-/// It is counted.
+/// The report was counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportWorkResponse {}
 /// Which results to drop.
@@ -568,10 +571,10 @@ pub mod invalidate_results_request {
     /// Which results. Required.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Keys {
-        /// The one with this coalesce_key.
+        /// The result with this coalesce_key.
         #[prost(string, tag = "2")]
         Key(::prost::alloc::string::String),
-        /// All whose coalesce_key begins with this, such as `contact/`. Empty: all of the resource.
+        /// All results whose coalesce_key starts with this prefix, such as `contact/`. Empty: all results of the resource.
         #[prost(string, tag = "3")]
         Prefix(::prost::alloc::string::String),
     }
@@ -586,31 +589,31 @@ pub struct InvalidateResultsResponse {
 /// The permit has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasePermitResponse {
-    /// How long it was held.
+    /// How long the permit was held.
     #[prost(message, optional, tag = "1")]
     pub held_for: ::core::option::Option<::prost_types::Duration>,
-    /// How the feedback was understood. Absent: there was none.
+    /// How the server interpreted the feedback. Absent if the request had none.
     #[prost(message, optional, tag = "2")]
     pub understood: ::core::option::Option<ReportFeedbackResponse>,
 }
 /// Calls for StreamPermits.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamPermitsRequest {
-    /// Up to 1,000 calls. At least 1, unless `cancelled` has some.
+    /// Up to 1,000 calls. At least 1, unless `cancelled` is set.
     #[prost(message, repeated, tag = "1")]
     pub calls: ::prost::alloc::vec::Vec<StreamCall>,
-    /// Ids of open calls that you give up, up to 1,000. They leave the queue, and are not answered. An answer that was
-    /// already on its way still comes: release a permit in it with OUTCOME_NOT_SENT.
+    /// The ids of open calls to cancel, up to 1,000. Cancelled calls leave the queue and get no answer. An answer that was
+    /// already sent still arrives; if it holds a permit, release the permit with OUTCOME_NOT_SENT.
     #[prost(uint64, repeated, tag = "2")]
     pub cancelled: ::prost::alloc::vec::Vec<u64>,
 }
 /// One call on a stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamCall {
-    /// Chosen by you, and returned with the answer. Unique among the open calls of the stream.
+    /// An id that you choose, unique among the open calls of the stream. The answer has the same id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// How long the call may take: up to 1 hour. Default 10 seconds, plus `max_wait`. After that it is answered with
+    /// How long the call may take: up to 1 hour. Default 10 seconds, plus `max_wait`. After that, the call fails with
     /// DEADLINE_EXCEEDED.
     #[prost(message, optional, tag = "5")]
     pub timeout: ::core::option::Option<::prost_types::Duration>,
@@ -637,12 +640,12 @@ pub mod stream_call {
 /// Answers on a stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamPermitsResponse {
-    /// In the order in which they were decided. Empty in a message that only names the leader.
+    /// The answers, in the order of their decisions. Empty in a message that only names the leader.
     #[prost(message, repeated, tag = "1")]
     pub answers: ::prost::alloc::vec::Vec<StreamAnswer>,
-    /// The leader's address for clients. It is set in the first message, and when the leader has changed, if another node
-    /// leads. Calls are still answered here, but a stream to the leader saves a hop: open one, send new calls there, and
-    /// let this one finish.
+    /// The leader's client address, if another node leads. Set in the first message, and after each leader change. This
+    /// stream keeps working, but a stream to the leader saves a hop: open one, send new calls there, and let this one
+    /// finish.
     #[prost(string, tag = "2")]
     pub leader: ::prost::alloc::string::String,
 }
@@ -661,16 +664,16 @@ pub mod stream_answer {
     /// Exactly one is set.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Answer {
-        /// To an acquire.
+        /// The answer to `acquire`.
         #[prost(message, tag = "2")]
         Acquired(super::AcquirePermitResponse),
-        /// To a renewal.
+        /// The answer to `renew`.
         #[prost(message, tag = "3")]
         Renewed(super::RenewPermitResponse),
-        /// To a release.
+        /// The answer to `release`.
         #[prost(message, tag = "4")]
         Released(super::ReleasePermitResponse),
-        /// The error that the call alone would have failed with.
+        /// The error that the unary call would have returned.
         #[prost(message, tag = "5")]
         Error(super::CallError),
     }
@@ -679,13 +682,13 @@ pub mod stream_answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Priority {
-    /// PRIORITY_MEDIUM.
+    /// Same as PRIORITY_MEDIUM.
     Unspecified = 0,
     /// Interactive work. Goes first.
     High = 1,
     /// The default.
     Medium = 2,
-    /// Bulk work. Gets what the others leave.
+    /// Bulk work. Gets the capacity that higher priorities leave.
     Low = 3,
 }
 impl Priority {
@@ -718,11 +721,11 @@ impl Priority {
 pub enum CircuitState {
     /// Never sent.
     Unspecified = 0,
-    /// Permits are granted as usual.
+    /// The server grants permits as usual.
     Closed = 1,
-    /// No permits are granted: the vendor is left alone.
+    /// The server grants no permits, so the vendor gets no calls.
     Open = 2,
-    /// A few permits are granted, as probes.
+    /// The server grants a few permits as probes.
     HalfOpen = 3,
 }
 impl CircuitState {
@@ -749,15 +752,15 @@ impl CircuitState {
         }
     }
 }
-/// Why permits are granted slowly.
+/// Why the rate of grants is reduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PaceCause {
-    /// It is not known.
+    /// The cause is unknown.
     Unspecified = 0,
-    /// The vendor had asked for a pause, which is over.
+    /// A pause that the vendor asked for has ended.
     AfterPause = 1,
-    /// The vendor had failed, and the circuit has closed.
+    /// The circuit has closed after a vendor outage.
     AfterOutage = 2,
     /// The vendor refused calls because of its limits.
     Refusals = 3,
@@ -786,7 +789,7 @@ impl PaceCause {
         }
     }
 }
-/// Kinds of reasons for a denial. With several keys, it is the reason of the key that has room first.
+/// Why a request was denied. With several keys, this is the reason for the key that has room first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum DenialReason {
@@ -798,17 +801,17 @@ pub enum DenialReason {
     Paused = 2,
     /// The key, or every key of the resource, is draining or disabled.
     KeyUnavailable = 3,
-    /// The limits have room, but not for this consumer: its budget is used up or closed, or the rest is reserved for
-    /// others. `exhausted` says which.
+    /// The limits have room, but not for this consumer: its budget is used up or closed, or the rest is reserved for other
+    /// budgets. `exhausted` says which.
     BudgetExhausted = 4,
-    /// Others wait for the limit, and are to go first.
+    /// Other requests are waiting for the limit and go first.
     OthersWait = 5,
-    /// Another request with the same coalesce_key is making the call. Give a `max_wait` to have its result. `retry_after`
-    /// is when it is given up at the latest.
+    /// Another request with the same coalesce_key is making the call. Set `max_wait` to wait for its result. `retry_after`
+    /// is the longest time until the server gives up on that call.
     CallUnderWay = 9,
-    /// The vendor fails, so it is left alone for a while (`Resource.circuit_breaker`).
+    /// The vendor is failing, so the circuit breaker has stopped calls for a while (`Resource.circuit_breaker`).
     CircuitOpen = 6,
-    /// After a pause, an outage or refusals by the vendor, permits are granted slowly at first (`Resource.feedback`).
+    /// The server is granting at a reduced rate after a pause, an outage or refusals by the vendor (`Resource.feedback`).
     Paced = 7,
 }
 impl DenialReason {
@@ -845,15 +848,15 @@ impl DenialReason {
         }
     }
 }
-/// How a budget holds a request up.
+/// Why a budget blocks a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum BudgetCause {
-    /// It does not: the limit itself has no room.
+    /// No budget blocks the request: the limit itself has no room.
     Unspecified = 0,
-    /// The consumer's budget has had its share (`BudgetShare.ceiling_percent`).
+    /// The consumer's budget has reached its ceiling (`BudgetShare.ceiling_percent`).
     Ceiling = 1,
-    /// What is left is reserved for other budgets (`BudgetShare.reserve_percent`).
+    /// The remaining capacity is reserved for other budgets (`BudgetShare.reserve_percent`).
     Reserve = 2,
     /// The consumer's budget is closed at this hour (`Budget.schedule`).
     Schedule = 3,
@@ -886,23 +889,23 @@ impl BudgetCause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Outcome {
-    /// OUTCOME_OK.
+    /// Same as OUTCOME_OK.
     Unspecified = 0,
     /// The vendor served the call.
     Ok = 1,
-    /// The vendor refused it because of its limits (429 and the like). With `feedback`, the vendor's preset decides what
-    /// counts as this.
+    /// The vendor refused the call because of its limits (429 and similar). With `feedback`, the vendor's preset decides
+    /// which responses count as throttled.
     Throttled = 2,
-    /// The vendor refused it as wrong (other 4xx).
+    /// The vendor rejected the call as invalid (other 4xx).
     ClientError = 3,
-    /// The vendor failed (5xx), or no connection to it could be made.
+    /// The vendor failed (5xx), or you could not connect to it.
     ServerError = 4,
-    /// You did not make the call. Everything that the permit debited is given back. Only say it when it is certain.
+    /// You did not make the call. The server refunds everything that the permit debited. Use this only if you are certain.
     NotSent = 5,
-    /// The vendor did not answer in time. It may have served the call, so nothing is given back.
+    /// The vendor did not respond in time. It may have served the call, so the server refunds nothing.
     Timeout = 6,
-    /// Nobody knows what became of the call, for example because the worker was stopped. Nothing is given back, and it
-    /// does not count as a failure of the vendor.
+    /// You do not know how the call ended, for example because the worker was stopped. The server refunds nothing, and
+    /// does not count a vendor failure.
     Unknown = 7,
 }
 impl Outcome {
@@ -1029,26 +1032,28 @@ pub mod permit_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Asks for one permit. All limits that apply are checked and debited in one step: all or none. A denial debits
+        /// Requests one permit. The server checks and debits all limits that apply in one atomic step, so a denial debits
         /// nothing. A granted permit survives the crash of any minority of nodes.
         ///
         /// Errors:
         ///
-        /// * NOT_FOUND RESOURCE_NOT_FOUND: there is no such resource.
-        /// * INVALID_ARGUMENT: also for a cost or amount above what a limit could ever grant, and for an operation that the
-        ///  resource refuses (`Resource.unknown_operations`).
-        /// * ALREADY_EXISTS REQUEST_ID_REUSED: the request_id was granted before, to a request with other fields.
-        /// * RESOURCE_EXHAUSTED QUEUE_FULL: too many requests wait for the resource, for this consumer
-        ///  (`Resource.max_waiters`, `max_waiters_per_consumer`), or by this token (`Token.share_percent`). A `google.rpc.QuotaFailure` says which. Try again after
-        ///  RetryInfo.retry_delay.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_SCOPE_VALUES: a limit counts as many keys, consumers or subjects as
-        ///  `Limit.max_scope_values` allows.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the counters of all resources take 3 GiB, and the request would add one.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_LEASES: 1,000,000 permits of the cluster have a lease. Requests that need none are
-        ///  still granted.
-        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has its share (`Token.share_percent`) of leases, or of the memory of
-        ///  counters. A `google.rpc.QuotaFailure` says which.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COALESCED_CALLS: 10,000 calls with a coalesce_key are under way at the resource.
+        /// * NOT_FOUND RESOURCE_NOT_FOUND: the resource does not exist.
+        /// * INVALID_ARGUMENT: also if a cost or amount is more than a limit could ever grant, or if the resource refuses the
+        ///  operation (`Resource.unknown_operations`).
+        /// * ALREADY_EXISTS REQUEST_ID_REUSED: a request with this request_id and different fields was already granted.
+        /// * RESOURCE_EXHAUSTED QUEUE_FULL: too many requests are waiting for this resource (`Resource.max_waiters`), consumer
+        ///  (`Resource.max_waiters_per_consumer`) or token (`Token.share_percent`). A `google.rpc.QuotaFailure` says which.
+        ///  Retry after RetryInfo.retry_delay.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_SCOPE_VALUES: a limit already tracks `Limit.max_scope_values` keys, consumers or
+        ///  subjects.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the request needs a new counter, and the counters of all resources already
+        ///  use 3 GiB.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_LEASES: the cluster already has 1,000,000 permits with a lease. Requests that need no
+        ///  lease are still granted.
+        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has used up its share (`Token.share_percent`) of leases or of
+        ///  counter memory. A `google.rpc.QuotaFailure` says which.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COALESCED_CALLS: the resource already has 10,000 calls with a coalesce_key in
+        ///  progress.
         pub async fn acquire_permit(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquirePermitRequest>,
@@ -1073,13 +1078,14 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "AcquirePermit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks for up to 1,000 permits at once. Each request is decided by itself, in order: one that is denied or wrong does
-        /// not affect the others. The call fails as a whole only when it has no requests, or over 1,000, or when no node can
-        /// decide it.
+        /// Requests up to 1,000 permits at once. The server decides each request separately and in order, so a denied or
+        /// invalid request does not affect the others. The whole call fails only if it has no requests or more than 1,000, or
+        /// if no node can decide it.
         ///
-        /// All answers come together, but permits count from their grant. So once some requests are granted, the others wait
-        /// no longer than half of the time in which those permits must be used (`use_within`, `lease`). Then they end as
-        /// RESOURCE_EXHAUSTED OVERLOADED: ask again for these, with `waited_for`. StreamPermits answers each by itself.
+        /// All results arrive together, but each permit's time runs from its grant. So once some requests are granted, the
+        /// others wait for at most half of the time in which you must use those permits (`use_within`, `lease`). They then
+        /// fail with RESOURCE_EXHAUSTED OVERLOADED: send them again with `waited_for`. To get each result as soon as it is
+        /// ready, use StreamPermits.
         pub async fn acquire_permits(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquirePermitsRequest>,
@@ -1104,14 +1110,16 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "AcquirePermits"));
             self.inner.unary(req, path, codec).await
         }
-        /// Extends the lease of a permit that holds slots. The new lease runs from now. A renewal never shortens what is left.
+        /// Extends the lease of a permit that holds slots. The new lease starts now. A renewal never shortens the remaining
+        /// lease.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
-        /// * FAILED_PRECONDITION PERMIT_ENDED: it was released, or its lease has expired. Stop using it.
-        /// * FAILED_PRECONDITION PERMIT_WITHOUT_LEASE: it has no lease, so there is nothing to renew.
-        /// * FAILED_PRECONDITION KEY_DISABLED: an operator has disabled its key. Stop using it, and release it.
+        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was released, or its lease has expired. Stop using it.
+        /// * FAILED_PRECONDITION PERMIT_WITHOUT_LEASE: the permit has no lease to renew.
+        /// * FAILED_PRECONDITION KEY_DISABLED: an operator has disabled the permit's key. Stop using the permit, and release
+        ///  it.
         pub async fn renew_permit(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewPermitRequest>,
@@ -1136,16 +1144,16 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "RenewPermit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a permit, and reports how the vendor call went. Its slots are free at once.
+        /// Ends a permit and reports the outcome of the vendor call. The permit's slots become free immediately.
         ///
-        /// When a gRPC retry policy repeats a release whose answer was lost, the repetition is answered as the first try was. If
-        /// you repeat a release yourself, read PERMIT_ENDED as success. (So does a node answer that has recently restarted or
-        /// caught up, and may have forgotten the first try.)
+        /// If a gRPC retry policy repeats a release whose response was lost, the retry gets the same response as the first
+        /// attempt. If you retry a release yourself, treat PERMIT_ENDED as success. A node that has recently restarted or
+        /// caught up may have forgotten the first attempt, and then also returns PERMIT_ENDED.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
-        /// * FAILED_PRECONDITION PERMIT_ENDED: it was released before, or has expired. A permit without slots expires
+        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was already released, or has expired. A permit without slots expires
         ///  `Resource.settle_within` after its grant.
         pub async fn release_permit(
             &mut self,
@@ -1171,17 +1179,17 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "ReleasePermit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reports what a vendor answered, apart from a release: while the permit is still held, after it has ended, or for a
-        /// call that had no permit. All workers adapt to it, as they do to feedback in a release. For example, if the
-        /// vendor says to wait, nobody is granted a permit for so long. Reports may come late and in any order. What follows
-        /// from which answer is in `docs/FEEDBACK.md`.
+        /// Reports a vendor response without releasing a permit. Use it while you still hold the permit, after the permit has
+        /// ended, or for a call that had no permit. All workers adapt to the response, as they do to feedback in a release.
+        /// For example, if the vendor says to wait, the server grants no permits for that long. Reports can arrive late and in
+        /// any order. `docs/FEEDBACK.md` describes the effect of each response.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND RESOURCE_NOT_FOUND.
         /// * NOT_FOUND PERMIT_NOT_FOUND: `permit_id` was never granted.
-        /// * INVALID_ARGUMENT: also when the resource has keys, the permit is not remembered and no `key` is named; when the
-        ///  permit is of another resource; and when there is no preset for the vendor.
+        /// * INVALID_ARGUMENT: also if the permit belongs to another resource; if the vendor has no preset; or if the resource
+        ///  has keys, `key` is empty and the server does not remember the permit.
         pub async fn report_feedback(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportFeedbackRequest>,
@@ -1206,13 +1214,13 @@ pub mod permit_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.PermitService", "ReportFeedback"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reports the results of work, so that monitoring can raise an alarm: tasks that failed for good, and records that were
-        /// sent many at a time. It is not for what a vendor answered to a call: report that by ReleasePermit or
-        /// ReportFeedback. Clients of Tollgate do this by themselves, for their pipelines and batches.
+        /// Reports permanently failed tasks and the results of batched records, so that monitoring can alert on them.
+        /// Tollgate's client libraries do this automatically for their pipelines and batches. To report a vendor response, use
+        /// ReleasePermit or ReportFeedback instead.
         ///
-        /// The called node counts it in its metrics, or the leader if the resource is so new that the called node does not
-        /// know it. It does not go through the log, and changes nothing that is granted. The counts begin anew when the node is restarted; Prometheus adds up those of all
-        /// nodes. A report that is repeated counts again.
+        /// The node that you call adds the report to its metrics. If that node does not know the resource yet, the leader
+        /// does. Reports are not written to the log and do not affect grants. The counts reset when the node restarts; sum
+        /// them across nodes in Prometheus. A repeated report counts again.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT.
         pub async fn report_work(
@@ -1240,8 +1248,8 @@ pub mod permit_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Drops stored results of calls with a `coalesce_key`, for example when a webhook says that a record has changed.
-        /// Afterwards nobody is given a result of a call that was granted before. A call that is under way goes on, and those
-        /// who wait for it have its result, but the result is not stored.
+        /// Later requests never get the result of a call that was granted before the invalidation. A call in progress
+        /// continues, and the requests that are waiting for it get its result, but the server does not store that result.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT.
         pub async fn invalidate_results(
@@ -1270,18 +1278,19 @@ pub mod permit_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Carries many calls over one two-way stream, for the highest throughput. A message has up to 1,000 calls. Each
-        /// answer names its call, and answers come as they are decided, not in order.
+        /// Carries many calls over one bidirectional stream, for the highest throughput. A message holds up to 1,000 calls.
+        /// The server sends each answer as soon as it is ready, so answers can arrive out of order. Each has the id of its
+        /// call.
         ///
-        /// The stream itself fails only when a message is malformed (INVALID_ARGUMENT: no calls, over 1,000 of them, or over 1
-        /// MiB), or when the node shuts down (UNAVAILABLE SHUTTING_DOWN). Calls without an answer by then have an unknown
-        /// outcome.
+        /// The stream itself fails only if a message is malformed (INVALID_ARGUMENT: no calls, more than 1,000 calls, or more
+        /// than 1 MiB), or if the node shuts down (UNAVAILABLE SHUTTING_DOWN). Calls that have no answer by then have an
+        /// unknown outcome.
         ///
-        /// A stream can have 10,000 calls open; further ones are read when some are answered. It can also have 10,000 acquires
-        /// open that may wait (`max_wait`); further ones are answered with RESOURCE_EXHAUSTED OVERLOADED. Outside of streams,
-        /// one connection can have 15,360 calls open that may wait.
+        /// A stream can have 10,000 open calls; the server reads more once it has answered some. It can also have 10,000 open
+        /// acquires that may wait (`max_wait`); further ones fail with RESOURCE_EXHAUSTED OVERLOADED. Outside streams, one
+        /// connection can have 15,360 open calls that may wait.
         ///
-        /// Connect's streaming protocol works too, with JSON or protobuf. Both need HTTP/2.
+        /// Connect's streaming protocol also works, with JSON or protobuf. Both protocols need HTTP/2.
         pub async fn stream_permits(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -1323,26 +1332,28 @@ pub mod permit_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PermitServiceServer.
     #[async_trait]
     pub trait PermitService: std::marker::Send + std::marker::Sync + 'static {
-        /// Asks for one permit. All limits that apply are checked and debited in one step: all or none. A denial debits
+        /// Requests one permit. The server checks and debits all limits that apply in one atomic step, so a denial debits
         /// nothing. A granted permit survives the crash of any minority of nodes.
         ///
         /// Errors:
         ///
-        /// * NOT_FOUND RESOURCE_NOT_FOUND: there is no such resource.
-        /// * INVALID_ARGUMENT: also for a cost or amount above what a limit could ever grant, and for an operation that the
-        ///  resource refuses (`Resource.unknown_operations`).
-        /// * ALREADY_EXISTS REQUEST_ID_REUSED: the request_id was granted before, to a request with other fields.
-        /// * RESOURCE_EXHAUSTED QUEUE_FULL: too many requests wait for the resource, for this consumer
-        ///  (`Resource.max_waiters`, `max_waiters_per_consumer`), or by this token (`Token.share_percent`). A `google.rpc.QuotaFailure` says which. Try again after
-        ///  RetryInfo.retry_delay.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_SCOPE_VALUES: a limit counts as many keys, consumers or subjects as
-        ///  `Limit.max_scope_values` allows.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the counters of all resources take 3 GiB, and the request would add one.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_LEASES: 1,000,000 permits of the cluster have a lease. Requests that need none are
-        ///  still granted.
-        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has its share (`Token.share_percent`) of leases, or of the memory of
-        ///  counters. A `google.rpc.QuotaFailure` says which.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COALESCED_CALLS: 10,000 calls with a coalesce_key are under way at the resource.
+        /// * NOT_FOUND RESOURCE_NOT_FOUND: the resource does not exist.
+        /// * INVALID_ARGUMENT: also if a cost or amount is more than a limit could ever grant, or if the resource refuses the
+        ///  operation (`Resource.unknown_operations`).
+        /// * ALREADY_EXISTS REQUEST_ID_REUSED: a request with this request_id and different fields was already granted.
+        /// * RESOURCE_EXHAUSTED QUEUE_FULL: too many requests are waiting for this resource (`Resource.max_waiters`), consumer
+        ///  (`Resource.max_waiters_per_consumer`) or token (`Token.share_percent`). A `google.rpc.QuotaFailure` says which.
+        ///  Retry after RetryInfo.retry_delay.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_SCOPE_VALUES: a limit already tracks `Limit.max_scope_values` keys, consumers or
+        ///  subjects.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the request needs a new counter, and the counters of all resources already
+        ///  use 3 GiB.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_LEASES: the cluster already has 1,000,000 permits with a lease. Requests that need no
+        ///  lease are still granted.
+        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has used up its share (`Token.share_percent`) of leases or of
+        ///  counter memory. A `google.rpc.QuotaFailure` says which.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COALESCED_CALLS: the resource already has 10,000 calls with a coalesce_key in
+        ///  progress.
         async fn acquire_permit(
             &self,
             request: tonic::Request<super::AcquirePermitRequest>,
@@ -1350,13 +1361,14 @@ pub mod permit_service_server {
             tonic::Response<super::AcquirePermitResponse>,
             tonic::Status,
         >;
-        /// Asks for up to 1,000 permits at once. Each request is decided by itself, in order: one that is denied or wrong does
-        /// not affect the others. The call fails as a whole only when it has no requests, or over 1,000, or when no node can
-        /// decide it.
+        /// Requests up to 1,000 permits at once. The server decides each request separately and in order, so a denied or
+        /// invalid request does not affect the others. The whole call fails only if it has no requests or more than 1,000, or
+        /// if no node can decide it.
         ///
-        /// All answers come together, but permits count from their grant. So once some requests are granted, the others wait
-        /// no longer than half of the time in which those permits must be used (`use_within`, `lease`). Then they end as
-        /// RESOURCE_EXHAUSTED OVERLOADED: ask again for these, with `waited_for`. StreamPermits answers each by itself.
+        /// All results arrive together, but each permit's time runs from its grant. So once some requests are granted, the
+        /// others wait for at most half of the time in which you must use those permits (`use_within`, `lease`). They then
+        /// fail with RESOURCE_EXHAUSTED OVERLOADED: send them again with `waited_for`. To get each result as soon as it is
+        /// ready, use StreamPermits.
         async fn acquire_permits(
             &self,
             request: tonic::Request<super::AcquirePermitsRequest>,
@@ -1364,14 +1376,16 @@ pub mod permit_service_server {
             tonic::Response<super::AcquirePermitsResponse>,
             tonic::Status,
         >;
-        /// Extends the lease of a permit that holds slots. The new lease runs from now. A renewal never shortens what is left.
+        /// Extends the lease of a permit that holds slots. The new lease starts now. A renewal never shortens the remaining
+        /// lease.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
-        /// * FAILED_PRECONDITION PERMIT_ENDED: it was released, or its lease has expired. Stop using it.
-        /// * FAILED_PRECONDITION PERMIT_WITHOUT_LEASE: it has no lease, so there is nothing to renew.
-        /// * FAILED_PRECONDITION KEY_DISABLED: an operator has disabled its key. Stop using it, and release it.
+        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was released, or its lease has expired. Stop using it.
+        /// * FAILED_PRECONDITION PERMIT_WITHOUT_LEASE: the permit has no lease to renew.
+        /// * FAILED_PRECONDITION KEY_DISABLED: an operator has disabled the permit's key. Stop using the permit, and release
+        ///  it.
         async fn renew_permit(
             &self,
             request: tonic::Request<super::RenewPermitRequest>,
@@ -1379,16 +1393,16 @@ pub mod permit_service_server {
             tonic::Response<super::RenewPermitResponse>,
             tonic::Status,
         >;
-        /// Ends a permit, and reports how the vendor call went. Its slots are free at once.
+        /// Ends a permit and reports the outcome of the vendor call. The permit's slots become free immediately.
         ///
-        /// When a gRPC retry policy repeats a release whose answer was lost, the repetition is answered as the first try was. If
-        /// you repeat a release yourself, read PERMIT_ENDED as success. (So does a node answer that has recently restarted or
-        /// caught up, and may have forgotten the first try.)
+        /// If a gRPC retry policy repeats a release whose response was lost, the retry gets the same response as the first
+        /// attempt. If you retry a release yourself, treat PERMIT_ENDED as success. A node that has recently restarted or
+        /// caught up may have forgotten the first attempt, and then also returns PERMIT_ENDED.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
-        /// * FAILED_PRECONDITION PERMIT_ENDED: it was released before, or has expired. A permit without slots expires
+        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was already released, or has expired. A permit without slots expires
         ///  `Resource.settle_within` after its grant.
         async fn release_permit(
             &self,
@@ -1397,17 +1411,17 @@ pub mod permit_service_server {
             tonic::Response<super::ReleasePermitResponse>,
             tonic::Status,
         >;
-        /// Reports what a vendor answered, apart from a release: while the permit is still held, after it has ended, or for a
-        /// call that had no permit. All workers adapt to it, as they do to feedback in a release. For example, if the
-        /// vendor says to wait, nobody is granted a permit for so long. Reports may come late and in any order. What follows
-        /// from which answer is in `docs/FEEDBACK.md`.
+        /// Reports a vendor response without releasing a permit. Use it while you still hold the permit, after the permit has
+        /// ended, or for a call that had no permit. All workers adapt to the response, as they do to feedback in a release.
+        /// For example, if the vendor says to wait, the server grants no permits for that long. Reports can arrive late and in
+        /// any order. `docs/FEEDBACK.md` describes the effect of each response.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND RESOURCE_NOT_FOUND.
         /// * NOT_FOUND PERMIT_NOT_FOUND: `permit_id` was never granted.
-        /// * INVALID_ARGUMENT: also when the resource has keys, the permit is not remembered and no `key` is named; when the
-        ///  permit is of another resource; and when there is no preset for the vendor.
+        /// * INVALID_ARGUMENT: also if the permit belongs to another resource; if the vendor has no preset; or if the resource
+        ///  has keys, `key` is empty and the server does not remember the permit.
         async fn report_feedback(
             &self,
             request: tonic::Request<super::ReportFeedbackRequest>,
@@ -1415,13 +1429,13 @@ pub mod permit_service_server {
             tonic::Response<super::ReportFeedbackResponse>,
             tonic::Status,
         >;
-        /// Reports the results of work, so that monitoring can raise an alarm: tasks that failed for good, and records that were
-        /// sent many at a time. It is not for what a vendor answered to a call: report that by ReleasePermit or
-        /// ReportFeedback. Clients of Tollgate do this by themselves, for their pipelines and batches.
+        /// Reports permanently failed tasks and the results of batched records, so that monitoring can alert on them.
+        /// Tollgate's client libraries do this automatically for their pipelines and batches. To report a vendor response, use
+        /// ReleasePermit or ReportFeedback instead.
         ///
-        /// The called node counts it in its metrics, or the leader if the resource is so new that the called node does not
-        /// know it. It does not go through the log, and changes nothing that is granted. The counts begin anew when the node is restarted; Prometheus adds up those of all
-        /// nodes. A report that is repeated counts again.
+        /// The node that you call adds the report to its metrics. If that node does not know the resource yet, the leader
+        /// does. Reports are not written to the log and do not affect grants. The counts reset when the node restarts; sum
+        /// them across nodes in Prometheus. A repeated report counts again.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT.
         async fn report_work(
@@ -1432,8 +1446,8 @@ pub mod permit_service_server {
             tonic::Status,
         >;
         /// Drops stored results of calls with a `coalesce_key`, for example when a webhook says that a record has changed.
-        /// Afterwards nobody is given a result of a call that was granted before. A call that is under way goes on, and those
-        /// who wait for it have its result, but the result is not stored.
+        /// Later requests never get the result of a call that was granted before the invalidation. A call in progress
+        /// continues, and the requests that are waiting for it get its result, but the server does not store that result.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT.
         async fn invalidate_results(
@@ -1449,18 +1463,19 @@ pub mod permit_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Carries many calls over one two-way stream, for the highest throughput. A message has up to 1,000 calls. Each
-        /// answer names its call, and answers come as they are decided, not in order.
+        /// Carries many calls over one bidirectional stream, for the highest throughput. A message holds up to 1,000 calls.
+        /// The server sends each answer as soon as it is ready, so answers can arrive out of order. Each has the id of its
+        /// call.
         ///
-        /// The stream itself fails only when a message is malformed (INVALID_ARGUMENT: no calls, over 1,000 of them, or over 1
-        /// MiB), or when the node shuts down (UNAVAILABLE SHUTTING_DOWN). Calls without an answer by then have an unknown
-        /// outcome.
+        /// The stream itself fails only if a message is malformed (INVALID_ARGUMENT: no calls, more than 1,000 calls, or more
+        /// than 1 MiB), or if the node shuts down (UNAVAILABLE SHUTTING_DOWN). Calls that have no answer by then have an
+        /// unknown outcome.
         ///
-        /// A stream can have 10,000 calls open; further ones are read when some are answered. It can also have 10,000 acquires
-        /// open that may wait (`max_wait`); further ones are answered with RESOURCE_EXHAUSTED OVERLOADED. Outside of streams,
-        /// one connection can have 15,360 calls open that may wait.
+        /// A stream can have 10,000 open calls; the server reads more once it has answered some. It can also have 10,000 open
+        /// acquires that may wait (`max_wait`); further ones fail with RESOURCE_EXHAUSTED OVERLOADED. Outside streams, one
+        /// connection can have 15,360 open calls that may wait.
         ///
-        /// Connect's streaming protocol works too, with JSON or protobuf. Both need HTTP/2.
+        /// Connect's streaming protocol also works, with JSON or protobuf. Both protocols need HTTP/2.
         async fn stream_permits(
             &self,
             request: tonic::Request<tonic::Streaming<super::StreamPermitsRequest>>,
@@ -1950,35 +1965,35 @@ pub mod permit_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A vendor account that is protected.
+/// A vendor account that Tollgate protects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Resource {
-    /// Such as `salesforce/acme`: 1 to 200 bytes, in parts divided by `/`. A part has lower-case letters, digits, `.`, `_`
-    /// and `-`, and begins with a letter or digit. It never changes.
+    /// The name, such as `salesforce/acme`: 1 to 200 bytes, in segments separated by `/`. A segment consists of lower-case
+    /// letters, digits, `.`, `_` and `-`, and starts with a letter or digit. You cannot change the name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The limits, 1 to 32. A request must fit in all that apply to it.
+    /// 1 to 32 limits. A request must fit in every limit that applies to it.
     #[prost(message, repeated, tag = "2")]
     pub limits: ::prost::alloc::vec::Vec<Limit>,
-    /// Names of the credentials that the vendor limits separately, up to 100, of 1 to 200 bytes each. Never put the
-    /// secrets themselves here. Needed by limits with SCOPE_KEY. See AcquirePermitRequest.key.
+    /// The names of the credentials that the vendor limits separately: up to 100, each 1 to 200 bytes. Never put the
+    /// secrets themselves here. Required by limits with SCOPE_KEY. See AcquirePermitRequest.key.
     #[prost(string, repeated, tag = "3")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How long after its grant a call may arrive at the vendor (`GrantedPermit.use_within`): 0 to 1 hour, and less than
-    /// half of the shortest window. A longer time is safer for slow workers, and wastes more of short windows when calls
-    /// are slow or not released. At 0, the time is not checked. Default: a twentieth of the shortest window, but at least
-    /// 200 ms (of windows under 800 ms a quarter) and at most 500 ms.
+    /// half of the shortest window. A longer tolerance is safer for slow workers, but wastes more of a short window when
+    /// calls are slow or not released. 0 disables the check. Default: a twentieth of the shortest window, but at least
+    /// 200 ms (a quarter of a window under 800 ms) and at most 500 ms.
     #[prost(message, optional, tag = "4")]
     pub dispatch_tolerance: ::core::option::Option<::prost_types::Duration>,
-    /// How long after its grant a permit without slots can still be released with a refund or a true cost: 0 to 1 hour,
-    /// default 60 s. At 0, such permits are not remembered, which is fastest. At most 100,000 of a resource are
-    /// remembered, and 1,000,000 in all.
+    /// How long after its grant you can still release a permit without slots, to get a refund or report its actual cost: 0
+    /// to 1 hour, default 60 s. With 0, the server does not remember these permits, which is fastest. It remembers at most
+    /// 100,000 per resource, and 1,000,000 in total.
     #[prost(message, optional, tag = "5")]
     pub settle_within: ::core::option::Option<::prost_types::Duration>,
-    /// Text for people, up to 1,000 bytes.
+    /// Free text, up to 1,000 bytes.
     #[prost(string, tag = "6")]
     pub description: ::prost::alloc::string::String,
-    /// Set by the server: rises with each change. UpdateResource needs it.
+    /// Set by the server: increases with each change. UpdateResource requires it.
     #[prost(uint64, tag = "7")]
     pub generation: u64,
     /// Set by the server while the whole resource is paused. Ignored in requests.
@@ -1987,52 +2002,52 @@ pub struct Resource {
     /// Set by the server: the keys that are paused, draining or disabled. Ignored in requests.
     #[prost(message, repeated, tag = "9")]
     pub key_statuses: ::prost::alloc::vec::Vec<KeyStatus>,
-    /// Shares of the limits for groups of consumers, up to 32. A consumer belongs to the first budget with a pattern that
-    /// matches it, else to the `unbudgeted` one. Without budgets, all consumers share everything.
+    /// Shares of the limits for groups of consumers, up to 32. A consumer belongs to the first budget with a matching
+    /// pattern, or otherwise to the `unbudgeted` budget. Without budgets, all consumers share everything.
     #[prost(message, repeated, tag = "10")]
     pub budgets: ::prost::alloc::vec::Vec<Budget>,
-    /// How many requests may wait at a time (AcquirePermitRequest.max_wait). Further ones are refused with QUEUE_FULL. 1
-    /// to 200,000; default 10,000.
+    /// How many requests may wait at a time (AcquirePermitRequest.max_wait): 1 to 200,000, default 10,000. Further
+    /// requests fail with QUEUE_FULL.
     #[prost(uint32, tag = "11")]
     pub max_waiters: u32,
-    /// The same for each consumer, so that one cannot fill the queue. 1 to max_waiters; default half of max_waiters.
+    /// How many requests of one consumer may wait at a time, so that it cannot fill the queue: 1 to max_waiters, default
+    /// half of max_waiters.
     #[prost(uint32, tag = "12")]
     pub max_waiters_per_consumer: u32,
-    /// After this time, a waiting request is served whatever its priority: the oldest of them gets every fourth permit of
-    /// its limit. 1 s to 1 h; default 30 s.
+    /// How long a request waits before it is served regardless of its priority: 1 s to 1 h, default 30 s. The oldest such
+    /// request gets every fourth permit of its limit.
     #[prost(message, optional, tag = "13")]
     pub ageing: ::core::option::Option<::prost_types::Duration>,
-    /// When to leave a vendor that fails alone. Absent: never.
+    /// When to stop calling a failing vendor. Absent: never.
     #[prost(message, optional, tag = "14")]
     pub circuit_breaker: ::core::option::Option<CircuitBreaker>,
-    /// How to respond to the vendor's answers. Absent: with the defaults.
+    /// How to react to the vendor's responses. Absent: use the defaults.
     #[prost(message, optional, tag = "15")]
     pub feedback: ::core::option::Option<FeedbackRules>,
-    /// Set by the server: circuits and paces that are not as usual, by key. Ignored in requests.
+    /// Set by the server: circuits that are not healthy and rates that are reduced, by key. Ignored in requests.
     #[prost(message, repeated, tag = "16")]
     pub conditions: ::prost::alloc::vec::Vec<VendorCondition>,
-    /// Set by the server: limits that are different according to the vendor. Ignored in requests.
+    /// Set by the server: limits for which the vendor reports a different amount. Ignored in requests.
     #[prost(message, repeated, tag = "17")]
     pub tightened: ::prost::alloc::vec::Vec<TightenedLimit>,
-    /// What calls cost that state no cost, by operation. The first pattern that matches counts; without one, the cost is
-    ///
-    /// 1. Up to 100. Presets set it.
+    /// The default cost of each operation, for requests that set no `cost`. Up to 100. The first matching pattern applies;
+    /// if none matches, the cost is 1. Presets set this field.
     #[prost(message, repeated, tag = "18")]
     pub operation_costs: ::prost::alloc::vec::Vec<OperationCost>,
-    /// The operations that there are, as patterns (see `Limit.operations`), beside those that limits and operation_costs
-    /// name. Up to 100.
+    /// Patterns of valid operations (see `Limit.operations`), in addition to those in limits and operation_costs. Up to
+    /// 100.
     #[prost(string, repeated, tag = "19")]
     pub known_operations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What to do when a call names an operation that is not known, such as `serach`, which no limit on `search` counts.
-    /// Default: UNKNOWN_OPERATIONS_REPORT if there are known_operations, else UNKNOWN_OPERATIONS_ACCEPT.
+    /// What to do if a request names an unknown operation, such as the typo `serach`, which a limit on `search` would not
+    /// count. Default: UNKNOWN_OPERATIONS_REPORT if known_operations is set, otherwise UNKNOWN_OPERATIONS_ACCEPT.
     #[prost(enumeration = "UnknownOperations", tag = "20")]
     pub unknown_operations: i32,
-    /// Set by the server: calls that wait because the vendor refused others like them. If there are many, the 32 that wait
-    /// longest. Ignored in requests.
+    /// Set by the server: groups of calls that must wait because the vendor refused similar calls. Lists at most the 32
+    /// with the longest wait. Ignored in requests.
     #[prost(message, repeated, tag = "21")]
     pub refused_calls: ::prost::alloc::vec::Vec<RefusedCalls>,
 }
-/// What a call of an operation costs on limits without a dimension.
+/// The cost of an operation on limits without a dimension.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OperationCost {
     /// A pattern as in `Limit.operations`, such as `list/*`. Required.
@@ -2042,192 +2057,196 @@ pub struct OperationCost {
     #[prost(uint64, tag = "2")]
     pub cost: u64,
 }
-/// Stops calls for a while when the vendor fails, and then tries it with few. OUTCOME_SERVER_ERROR and OUTCOME_TIMEOUT
-/// are failures; OUTCOME_OK and OUTCOME_CLIENT_ERROR are successes. Other outcomes do not count.
+/// Stops calls for a while when the vendor fails, and then probes the vendor with a few calls. OUTCOME_SERVER_ERROR and
+/// OUTCOME_TIMEOUT are failures; OUTCOME_OK and OUTCOME_CLIENT_ERROR are successes. Other outcomes do not count.
 ///
-/// After too many failures the circuit opens: no permits are granted (DENIAL_REASON_CIRCUIT_OPEN). After `open_for` it
-/// is half-open: a few permits are granted as probes. When enough of them succeed, it closes, and permits come back
-/// slowly (`FeedbackRules.ramp`). When one fails, it opens again, for twice as long.
+/// After too many failures, the circuit opens and the server denies requests with DENIAL_REASON_CIRCUIT_OPEN. After
+/// `open_for`, the circuit is half-open and the server grants a few permits as probes. If enough probes succeed, the
+/// circuit closes and the rate ramps up (`FeedbackRules.ramp`). If one fails, the circuit opens again for twice as long.
 ///
-/// It also closes when no probe has failed for `max_open_for`, so successes need not be reported. While it is not
-/// closed, only the outcomes of probes count.
+/// The circuit also closes if no probe has failed for `max_open_for`, so you do not have to report successes. While the
+/// circuit is not closed, only the outcomes of probes count.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CircuitBreaker {
-    /// SCOPE_RESOURCE (default): one circuit for the resource. SCOPE_KEY: one for each key, and permits take the other
-    /// keys.
+    /// SCOPE_RESOURCE (default): one circuit for the resource. SCOPE_KEY: one circuit for each key; while one is open,
+    /// permits use the other keys.
     #[prost(enumeration = "Scope", tag = "1")]
     pub scope: i32,
-    /// So many failures in a row open it: 0 to 1,000,000, default 5. 0: this does not open it. A row begins anew after a
-    /// `window` without calls.
+    /// The number of consecutive failures that opens the circuit: 0 to 1,000,000, default 5. 0 disables this rule. The
+    /// count resets after a `window` without calls.
     #[prost(uint32, optional, tag = "2")]
     pub consecutive_failures: ::core::option::Option<u32>,
-    /// This share of failed calls in the window opens it: 0 to 100, default 50. 0: this does not open it.
+    /// The percentage of failed calls in the window that opens the circuit: 0 to 100, default 50. 0 disables this rule.
     #[prost(uint32, optional, tag = "3")]
     pub failure_percent: ::core::option::Option<u32>,
-    /// The share counts only from so many calls in the window on: 1 to 1,000,000, default 20.
+    /// How many calls the window must hold before `failure_percent` applies: 1 to 1,000,000, default 20.
     #[prost(uint32, tag = "4")]
     pub minimum_calls: u32,
-    /// 100 ms to 24 h. Default 1 minute.
+    /// The period over which calls are counted: 100 ms to 24 h. Default 1 minute.
     #[prost(message, optional, tag = "5")]
     pub window: ::core::option::Option<::prost_types::Duration>,
-    /// How long it is open the first time: 100 ms to 24 h. Default 30 s.
+    /// How long the circuit stays open the first time: 100 ms to 24 h. Default 30 s.
     #[prost(message, optional, tag = "6")]
     pub open_for: ::core::option::Option<::prost_types::Duration>,
-    /// How long it is open at most: open_for to 24 h. Default 10 minutes, or open_for if that is longer.
+    /// The longest that the circuit stays open: open_for to 24 h. Default 10 minutes, or open_for if that is longer.
     #[prost(message, optional, tag = "7")]
     pub max_open_for: ::core::option::Option<::prost_types::Duration>,
-    /// How many probes are out at a time, and how many must succeed to close it: 1 to 100, default 1.
+    /// How many probes run at a time, and how many must succeed to close the circuit: 1 to 100, default 1.
     #[prost(uint32, tag = "8")]
     pub probes: u32,
-    /// A probe without an outcome is given up after this time: 100 ms to 24 h. Default 1 minute.
+    /// How long the server waits for the outcome of a probe: 100 ms to 24 h. Default 1 minute.
     #[prost(message, optional, tag = "9")]
     pub probe_timeout: ::core::option::Option<::prost_types::Duration>,
 }
-/// How to respond to the vendor's answers. The full rate below is the highest that the limits allow in the long run, or
+/// How to react to the vendor's responses. Below, the full rate is the highest sustained rate that the limits allow, or
 /// the current rate if that is higher.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FeedbackRules {
-    /// After a pause by the vendor or an outage, permits come back slowly: the rate rises to the full one within this
-    /// time. 0 (all at once) to 24 h, default 10 s. Slots come back at once.
+    /// How long the rate takes to rise to the full rate after a vendor pause or an outage: 0 (immediately) to 24 h,
+    /// default 10 s. Slots are available immediately.
     #[prost(message, optional, tag = "1")]
     pub ramp: ::core::option::Option<::prost_types::Duration>,
-    /// The share of the full rate at which this begins: 1 to 100, default 10.
+    /// The percentage of the full rate at which the ramp starts: 1 to 100, default 10.
     #[prost(uint32, optional, tag = "2")]
     pub ramp_from_percent: ::core::option::Option<u32>,
-    /// When the vendor refuses calls (OUTCOME_THROTTLED) and does not say when to come back, or refuses again within this
-    /// time, the rate is halved. Then it rises again, as fast as it would take this time from nothing to the full rate. 1
-    /// s to 24 h, default 5 minutes.
+    /// How long a reduced rate would take to rise from zero to the full rate: 1 s to 24 h, default 5 minutes. The server
+    /// halves the rate if the vendor refuses calls (OUTCOME_THROTTLED) without saying when to retry, or refuses again
+    /// within this time. The rate then rises at this speed.
     #[prost(message, optional, tag = "3")]
     pub pace_recovery: ::core::option::Option<::prost_types::Duration>,
-    /// The rate is never lowered below this share of the full one: 1 to 100, default 10.
+    /// The lowest rate, as a percentage of the full rate: 1 to 100, default 10.
     #[prost(uint32, optional, tag = "4")]
     pub pace_floor_percent: ::core::option::Option<u32>,
-    /// How much of a limit the vendor's figures can take away: 0 (ignore them) to 100, default 50. Figures never add to a
-    /// limit.
+    /// The percentage of a limit that the vendor's figures can take away: 0 (ignore them) to 100, default 50. The figures
+    /// never raise a limit.
     ///
-    /// * If the vendor states a lower limit, that is in force until the limit is changed or ResumeResource is called
-    ///   (`Resource.tightened`).
-    /// * If it says that less is left than is counted here, others use the account too, and the difference is debited
-    ///   (`CounterFigures.used_by_others`). Once a newer call confirms it, all of it is debited, not just this share.
-    /// * If it says that a call cost more than was acquired, the rest is debited.
+    /// * If the vendor states a lower limit, that limit applies until you change the definition of the limit or call
+    ///   ResumeResource (`Resource.tightened`).
+    /// * If the vendor reports less remaining than Tollgate counts, something else also uses the account, and the server
+    ///   debits the difference (`CounterFigures.used_by_others`). Once a newer call confirms the difference, the server
+    ///   debits all of it, not only this percentage.
+    /// * If the vendor reports that a call cost more than it acquired, the server debits the rest.
     ///
-    /// Only figures in answers to calls with a permit count.
+    /// The server uses figures only from responses to calls that had a permit.
     #[prost(uint32, optional, tag = "5")]
     pub trusted_percent: ::core::option::Option<u32>,
-    /// Whose preset reads the answers, such as `hubspot`: one that `tollgate preset list` shows, or one of your own that
-    /// the nodes' configuration names (`presets`). A node without that preset refuses the definition. Empty: only the
-    /// status and Retry-After are read.
+    /// The preset that parses the vendor's responses, such as `hubspot`: one from `tollgate preset list`, or your own from
+    /// the nodes' `presets` setting. A node that lacks the preset refuses the definition. Empty: the server reads only the
+    /// status and Retry-After.
     #[prost(string, tag = "6")]
     pub vendor: ::prost::alloc::string::String,
-    /// The longest wait that one answer can cause, whatever it says: 1 ms to 1 h. Default 1 h.
+    /// The longest wait that one response can cause, whatever it asks for: 1 ms to 1 h. Default 1 h.
     #[prost(message, optional, tag = "7")]
     pub longest_wait: ::core::option::Option<::prost_types::Duration>,
 }
-/// A limit that is different according to the vendor. If the vendor allows less, less is in force until ResumeResource,
-/// or until the limit is changed. If it allows more, that is only shown: change the limit if you trust it.
+/// A limit for which the vendor reports a different amount. A lower amount applies until you call ResumeResource or
+/// change the limit. A higher amount is only shown; change the limit if you trust it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TightenedLimit {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// As you defined it. Of a token bucket, the refill.
+    /// The amount that you defined. For a token bucket, the refill amount.
     #[prost(uint64, tag = "2")]
     pub defined: u64,
-    /// What is in force.
+    /// The effective amount.
     #[prost(uint64, tag = "3")]
     pub amount: u64,
-    /// What the vendor said last. 0: it is not remembered.
+    /// The amount that the vendor last reported. 0: the server does not remember it.
     #[prost(uint64, tag = "4")]
     pub told: u64,
-    /// How long ago. Absent: it is not remembered.
+    /// The time since that report. Absent: the server does not remember it.
     #[prost(message, optional, tag = "5")]
     pub told_ago: ::core::option::Option<::prost_types::Duration>,
 }
-/// How the vendor is doing with a key, or with the whole resource.
+/// The vendor's health for one key, or for the whole resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VendorCondition {
-    /// Which key. Empty: the whole resource.
+    /// The key. Empty: the whole resource.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// The circuit breaker, unless all is well.
+    /// The state of the circuit breaker. Absent while the circuit is healthy.
     #[prost(message, optional, tag = "2")]
     pub circuit: ::core::option::Option<Circuit>,
-    /// Set while permits are granted more slowly than the limits allow.
+    /// Set while the server grants permits more slowly than the limits allow.
     #[prost(message, optional, tag = "3")]
     pub pace: ::core::option::Option<Pace>,
 }
-/// Calls that the vendor refused, when the refusal concerned only some of them, such as those for one mailbox.
+/// A group of calls that the vendor refused while it accepted others, such as the calls for one mailbox.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefusedCalls {
-    /// Which calls.
+    /// The affected calls.
     #[prost(message, optional, tag = "1")]
     pub calls: ::core::option::Option<CallScope>,
-    /// Set while none of them is granted.
+    /// Set while the server grants none of these calls.
     #[prost(message, optional, tag = "2")]
     pub pause: ::core::option::Option<Pause>,
-    /// Set after that, while they are granted more slowly than the limits allow.
+    /// Set after the pause, while the server grants them more slowly than the limits allow.
     #[prost(message, optional, tag = "3")]
     pub pace: ::core::option::Option<Pace>,
 }
 /// A share of the limits for a group of consumers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Budget {
-    /// Such as `crm`. The budget's use goes by it, and denials show it. The same rules as for names of limits.
+    /// The name, such as `crm`. The server tracks the budget's usage under this name, and shows it in denials. Same format
+    /// as `Limit.name`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The consumers that belong to it, as patterns (see `Limit.operations`). 1 to 32, or none when `unbudgeted`.
+    /// Patterns of the consumers that belong to this budget (see `Limit.operations`): 1 to 32, or none if `unbudgeted` is
+    /// set.
     #[prost(string, repeated, tag = "2")]
     pub consumers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// This budget is for all consumers that no other budget names, so that a forgotten integration cannot starve the
-    /// rest. One budget at most. It has no patterns.
+    /// Makes this the budget of all consumers that match no other budget, so that a forgotten integration cannot starve
+    /// the rest. At most one budget can set this, and it must have no `consumers`.
     #[prost(bool, tag = "3")]
     pub unbudgeted: bool,
-    /// How often its consumers have their turn, compared with others of the same priority that wait: 1 to 1,000, default
-    /// 1.
+    /// How many turns this budget's consumers get, relative to other waiting consumers of the same priority: 1 to 1,000,
+    /// default 1.
     #[prost(uint32, tag = "4")]
     pub weight: u32,
-    /// Its share of each limit. Of a limit that is not listed, it gets what the others leave.
+    /// The budget's share of each limit. For a limit that is not listed, the budget gets what the others leave.
     #[prost(message, repeated, tag = "5")]
     pub shares: ::prost::alloc::vec::Vec<BudgetShare>,
-    /// When its consumers may have permits. Absent: always.
+    /// When the budget's consumers can get permits. Absent: always.
     #[prost(message, optional, tag = "6")]
     pub schedule: ::core::option::Option<Schedule>,
 }
 /// A budget's share of one limit, in percent of the limit's amount.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BudgetShare {
-    /// The limit's name. Not one with SCOPE_CONSUMER or SCOPE_SUBJECT. With SCOPE_KEY, it is a share of each key.
+    /// The limit's name. The limit must not have SCOPE_CONSUMER or SCOPE_SUBJECT. With SCOPE_KEY, the share applies to
+    /// each key.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// What is kept for these consumers, whatever others want: 0 to 100, default 0. All budgets together can reserve 100
-    /// of a limit. Others cannot use what is reserved and not used. Not for leaky buckets.
+    /// The percentage reserved for these consumers, regardless of other demand: 0 to 100, default 0. The reserves of all
+    /// budgets can add up to 100 for each limit. Other consumers cannot use an idle reserve. Not allowed for leaky
+    /// buckets.
     #[prost(uint32, tag = "2")]
     pub reserve_percent: u32,
-    /// The most that these consumers get together: 1 to 100, and not less than the reserve. Default 100.
+    /// The most that these consumers can use together: 1 to 100, and at least the reserve. Default 100.
     #[prost(uint32, optional, tag = "3")]
     pub ceiling_percent: ::core::option::Option<u32>,
 }
-/// Hours of the week. Outside of them the budget is closed: its consumers wait, or are denied.
+/// The hours of the week in which a budget is open. At other times, its consumers wait or are denied.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Schedule {
     /// An IANA name such as `Europe/Berlin`. Default `UTC`.
     #[prost(string, tag = "1")]
     pub time_zone: ::prost::alloc::string::String,
-    /// When it is open: 1 to 32 entries, which may overlap.
+    /// When the budget is open: 1 to 32 entries, which may overlap.
     #[prost(message, repeated, tag = "2")]
     pub open: ::prost::alloc::vec::Vec<OpenHours>,
 }
-/// Some hours of some days.
+/// A time range on certain days of the week.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenHours {
-    /// The days. None: every day.
+    /// The days. Empty: every day.
     #[prost(enumeration = "Weekday", repeated, tag = "1")]
     pub weekdays: ::prost::alloc::vec::Vec<i32>,
-    /// When it opens, such as `06:00`. Default `00:00`.
+    /// The opening time, such as `06:00`. Default `00:00`.
     #[prost(string, tag = "2")]
     pub from: ::prost::alloc::string::String,
-    /// When it closes, such as `18:30`. Default `24:00`, which is midnight. If it is not after `from`, it is a time on the
-    /// next day.
+    /// The closing time, such as `18:30`. Default `24:00` (midnight). If it is not after `from`, it falls on the next day.
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
 }
@@ -2237,51 +2256,52 @@ pub struct KeyStatus {
     /// One of `Resource.keys`.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
-    /// Whether permits take it.
+    /// Whether permits can use the key.
     #[prost(enumeration = "KeyState", tag = "2")]
     pub state: i32,
-    /// Set while it is paused.
+    /// Set while the key is paused.
     #[prost(message, optional, tag = "3")]
     pub pause: ::core::option::Option<Pause>,
 }
 /// One limit of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Limit {
-    /// Such as `daily`. The limit's state goes by it, and denials and metrics show it. 1 to 64 bytes of lower-case
-    /// letters, digits, `_` and `-`, beginning with a letter or digit.
+    /// The name, such as `daily`. The server keeps the limit's state under this name, and shows it in denials and metrics.
+    /// 1 to 64 bytes of lower-case letters, digits, `_` and `-`, starting with a letter or digit.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The operations that it applies to, as patterns: `*` stands for any characters but `/`, `**` for any characters, `?`
-    /// for one character but `/`. Up to 32, of 1 to 200 bytes each. None: it applies to all.
+    /// Patterns of the operations that the limit applies to: `*` matches any characters except `/`, `**` matches any
+    /// characters, and `?` matches one character except `/`. Up to 32, each 1 to 200 bytes. Empty: all operations.
     #[prost(string, repeated, tag = "2")]
     pub operations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What it counts. Empty: the request's `cost`. Else an entry of the request's `amounts`, such as `input_tokens`. Not
-    /// for concurrency, which counts calls.
+    /// The entry of the request's `amounts` that the limit counts, such as `input_tokens`. Empty: the limit counts the
+    /// request's `cost`. Not allowed for concurrency limits, which count calls.
     #[prost(string, tag = "3")]
     pub dimension: ::prost::alloc::string::String,
     /// Whether there is one counter for the whole resource (default), or one for each key, consumer or subject.
     #[prost(enumeration = "Scope", tag = "4")]
     pub scope: i32,
-    /// How many keys, consumers or subjects it counts at a time: 1 to 1,000,000, default 10,000. Further ones are refused
-    /// with TOO_MANY_SCOPE_VALUES until a counter is unused again. All counters of the cluster take 3 GiB at most: 2.5 KiB
-    /// for each token bucket, 4.5 KiB for a sliding window of the default resolution, 0.5 KiB for others.
+    /// How many keys, consumers or subjects the limit tracks at a time: 1 to 1,000,000, default 10,000. Requests for
+    /// further ones fail with TOO_MANY_SCOPE_VALUES until a counter becomes unused. All counters of the cluster can use
+    /// 3 GiB in total: 2.5 KiB for each token bucket, 4.5 KiB for each sliding window of the default resolution, and
+    /// 0.5 KiB for each other counter.
     #[prost(uint32, tag = "5")]
     pub max_scope_values: u32,
-    /// Only watch this limit, do not enforce it. Use it to try a limit out.
+    /// Observe the limit without enforcing it. Use this to try out a limit.
     #[prost(bool, tag = "6")]
     pub shadow: bool,
-    /// What the limit was called before. When UpdateResource finds a limit of that name, this one takes over its state, so
-    /// that the new name does not refill it. It must have the same kind, scope and dimension, and no other limit may take
-    /// the old name in the same change. It changes nothing later, and may stay in the definition.
+    /// The limit's previous name. If UpdateResource finds a limit with that name, this limit takes over its state, so
+    /// renaming does not refill it. Both must have the same kind, scope and dimension, and no other limit may take the old
+    /// name in the same update. The field has no effect afterwards, so you can leave it in the definition.
     #[prost(string, tag = "12")]
     pub renamed_from: ::prost::alloc::string::String,
-    /// The kind. Required.
+    /// The kind of limit. Required.
     #[prost(oneof = "limit::Kind", tags = "7, 8, 9, 10, 11")]
     pub kind: ::core::option::Option<limit::Kind>,
 }
 /// Nested message and enum types in `Limit`.
 pub mod limit {
-    /// The kind. Required.
+    /// The kind of limit. Required.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         /// Bursts up to a capacity, refilled evenly.
@@ -2293,16 +2313,16 @@ pub mod limit {
         /// An amount in each fixed window, such as an hour or a day.
         #[prost(message, tag = "9")]
         FixedWindow(super::FixedWindow),
-        /// An amount in *any* window of a length.
+        /// An amount in *any* window of a given length.
         #[prost(message, tag = "10")]
         SlidingWindow(super::SlidingWindow),
-        /// So many calls at the same time.
+        /// A number of simultaneous calls.
         #[prost(message, tag = "11")]
         Concurrency(super::Concurrency),
     }
 }
-/// Allows bursts of `capacity`, and `refill_amount` per `refill_period` in the long run. A burst after a pause adds to
-/// the refill, so for a vendor's "190 in any 10 s" use a sliding window.
+/// Allows bursts of `capacity`, and a sustained rate of `refill_amount` per `refill_period`. After an idle period, a
+/// burst comes on top of the refill, so use a sliding window for a vendor limit such as "190 in any 10 s".
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TokenBucket {
     /// 1 to 1,000,000,000,000.
@@ -2315,7 +2335,7 @@ pub struct TokenBucket {
     #[prost(message, optional, tag = "3")]
     pub refill_period: ::core::option::Option<::prost_types::Duration>,
 }
-/// Spreads calls evenly: a permit is granted each period / amount, times the cost.
+/// Spreads calls evenly: permits are `period / amount` apart, multiplied by their cost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeakyBucket {
     /// Per period: 1 to 1,000,000,000,000.
@@ -2331,29 +2351,31 @@ pub struct FixedWindow {
     /// 1 to 1,000,000,000,000.
     #[prost(uint64, tag = "1")]
     pub amount: u64,
-    /// Length of the window: 1 ms to 400 days. Leave it out where windows follow dates: ANCHOR_MIDNIGHT, ANCHOR_WEEK,
-    /// ANCHOR_MONTH. (Answers then say 24 h, 7 days or 30 days, though days may have 23 or 25 h, and months 28 to 31 days.)
+    /// The length of the window: 1 ms to 400 days. Omit it for the calendar anchors ANCHOR_MIDNIGHT, ANCHOR_WEEK and
+    /// ANCHOR_MONTH. Responses then show 24 h, 7 days or 30 days, although a day can have 23 or 25 h, and a month 28 to 31
+    /// days.
     #[prost(message, optional, tag = "2")]
     pub period: ::core::option::Option<::prost_types::Duration>,
     /// When windows begin.
     #[prost(enumeration = "Anchor", tag = "3")]
     pub anchor: i32,
-    /// For windows that follow dates: an IANA name such as `America/New_York`. Default `UTC`. Must be empty for other anchors.
+    /// For calendar anchors: an IANA name such as `America/New_York`. Default `UTC`. Must be empty for other anchors.
     #[prost(string, tag = "4")]
     pub time_zone: ::prost::alloc::string::String,
-    /// For all but ANCHOR_FIRST_REQUEST: how far the cluster's wall clock and the vendor's may be apart. A window opens
-    /// only when the clock is past the boundary by this much, and calls close to a boundary count on both sides of it. 0 to
-    /// a quarter of the period. Default: a hundredth of the period, at most 1 s. Must be absent for ANCHOR_FIRST_REQUEST.
+    /// The largest expected difference between the cluster's wall clock and the vendor's: 0 to a quarter of the period.
+    /// Default: a hundredth of the period, at most 1 s. A window opens this long after its boundary, and calls near a
+    /// boundary count in both windows. Must be absent for ANCHOR_FIRST_REQUEST.
     #[prost(message, optional, tag = "5")]
     pub max_clock_skew: ::core::option::Option<::prost_types::Duration>,
-    /// For ANCHOR_MONTH: the day on which a month begins, 1 to 31. Default 1. A month that has no such day begins on its last.
+    /// For ANCHOR_MONTH: the day on which the window starts, 1 to 31. Default 1. In a month without that day, the window
+    /// starts on the last day.
     #[prost(uint32, tag = "6")]
     pub month_day: u32,
-    /// For ANCHOR_WEEK: the day on which a week begins. Default WEEKDAY_MONDAY.
+    /// For ANCHOR_WEEK: the day on which the window starts. Default WEEKDAY_MONDAY.
     #[prost(enumeration = "Weekday", tag = "7")]
     pub weekday: i32,
 }
-/// Allows `amount` in *any* window of that length.
+/// Allows `amount` in *any* window of length `period`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlidingWindow {
     /// 1 to 1,000,000,000,000.
@@ -2362,38 +2384,38 @@ pub struct SlidingWindow {
     /// 1 ms to 400 days.
     #[prost(message, optional, tag = "2")]
     pub period: ::core::option::Option<::prost_types::Duration>,
-    /// How finely time is counted: in so many parts of the period, 1 to 1,000, default 100. A higher resolution wastes
-    /// less (1 / resolution of the amount at most) and takes more memory.
+    /// The number of intervals into which the server divides the period: 1 to 1,000, default 100. A higher resolution
+    /// wastes less capacity (at most 1 / resolution of the amount) and uses more memory.
     #[prost(uint32, tag = "3")]
     pub resolution: u32,
 }
-/// Allows `slots` calls at the same time. A permit holds its slot until it is released, or its lease runs out.
+/// Allows `slots` simultaneous calls. A permit holds its slot until you release it, or until its lease expires.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Concurrency {
     /// 1 to 100,000.
     #[prost(uint32, tag = "1")]
     pub slots: u32,
-    /// The lease of a permit that asks for none: 1 ms to lease_max. Default 60 s, or lease_max if that is shorter.
+    /// The lease for requests that set none: 1 ms to lease_max. Default 60 s, or lease_max if that is shorter.
     #[prost(message, optional, tag = "2")]
     pub lease_default: ::core::option::Option<::prost_types::Duration>,
     /// The longest lease that a request can ask for: 1 ms to 24 h. Default 10 minutes, or lease_default if that is longer.
-    /// A renewed permit can live longer.
+    /// Renewals can keep a permit alive for longer.
     #[prost(message, optional, tag = "3")]
     pub lease_max: ::core::option::Option<::prost_types::Duration>,
-    /// How long a slot is kept after its lease has run out, in case the holder's clock is slow: 0 to 1 h. Default a tenth
+    /// How long a slot stays taken after its lease expires, in case the holder's clock is slow: 0 to 1 h. Default: a tenth
     /// of lease_default, at most 5 s.
     #[prost(message, optional, tag = "4")]
     pub grace: ::core::option::Option<::prost_types::Duration>,
-    /// For vendors that count only long calls, as Salesforce does from 20 s on: a slot counts once it has been held for
-    /// this long. 0 to 24 h, default 0. State what the vendor says less `Resource.dispatch_tolerance`.
+    /// How long a slot must be held before it counts: 0 to 24 h, default 0. Use this for vendors that count only long
+    /// calls, as Salesforce does from 20 s. Set it to the vendor's threshold minus `Resource.dispatch_tolerance`.
     #[prost(message, optional, tag = "5")]
     pub counts_after: ::core::option::Option<::prost_types::Duration>,
-    /// How much longer a slot is kept after its lease has run out, because the call of a crashed worker may still run at
-    /// the vendor: 0 to 24 h, default 0.
+    /// Extra time for which a slot stays taken after its lease expires, because a crashed worker's call may still be
+    /// running at the vendor: 0 to 24 h, default 0.
     #[prost(message, optional, tag = "6")]
     pub quarantine: ::core::option::Option<::prost_types::Duration>,
 }
-/// Adds a resource.
+/// Creates a resource.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateResourceRequest {
     /// The definition. Its `generation` must be 0.
@@ -2403,52 +2425,53 @@ pub struct CreateResourceRequest {
 /// Reads a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResourceRequest {
-    /// Its name.
+    /// The resource's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-/// Reads resources.
+/// Lists resources.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListResourcesRequest {
-    /// At most so many resources: 1 to 1,000, default 100. A page can have fewer, since it ends at 2 MiB.
+    /// The maximum number of resources to return: 1 to 1,000, default 100. A page can hold fewer, because it is limited to
+    /// 2 MiB.
     #[prost(uint32, tag = "1")]
     pub page_size: u32,
-    /// `next_page_token` of the last answer. Empty: from the start.
+    /// The `next_page_token` of the previous response. Empty: the first page.
     #[prost(string, tag = "2")]
     pub page_token: ::prost::alloc::string::String,
-    /// Only names that begin with this. Empty: all.
+    /// Only names that start with this prefix. Empty: all.
     #[prost(string, tag = "3")]
     pub prefix: ::prost::alloc::string::String,
 }
 /// A page of resources.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListResourcesResponse {
-    /// By name.
+    /// The resources, sorted by name.
     #[prost(message, repeated, tag = "1")]
     pub resources: ::prost::alloc::vec::Vec<Resource>,
-    /// For the next page; empty after the last.
+    /// The token for the next page. Empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Replaces a resource's definition.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateResourceRequest {
-    /// The whole new definition, with the `generation` that you have read, so that two editors cannot overwrite each
+    /// The complete new definition. Include the `generation` that you read, so that two editors cannot overwrite each
     /// other's changes.
     #[prost(message, optional, tag = "1")]
     pub resource: ::core::option::Option<Resource>,
 }
-/// Removes a resource.
+/// Deletes a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteResourceRequest {
-    /// Its name.
+    /// The resource's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The generation that you have read. 0: delete it whatever it is.
+    /// The generation that you read. 0: delete the resource regardless of its generation.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
 }
-/// Grants nothing for a while.
+/// Pauses a resource or a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PauseResourceRequest {
     /// The resource. Required.
@@ -2457,38 +2480,38 @@ pub struct PauseResourceRequest {
     /// Only this key. Empty: the whole resource.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
-    /// How long, from now: 1 ms to 400 days. Absent: until it is resumed.
+    /// The length of the pause, starting now: 1 ms to 400 days. Absent: until you resume it.
     #[prost(message, optional, tag = "3")]
     pub duration: ::core::option::Option<::prost_types::Duration>,
-    /// Why, for people. Denials show it. At most 200 bytes.
+    /// A human-readable reason, shown in denials. At most 200 bytes.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-/// The resource, paused.
+/// The result of a pause.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PauseResourceResponse {
-    /// As it is now.
+    /// The resource after the change.
     #[prost(message, optional, tag = "1")]
     pub resource: ::core::option::Option<Resource>,
 }
-/// Ends a pause, and what the vendor's answers caused.
+/// Ends a pause, and clears the effects of vendor responses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResumeResourceRequest {
     /// The resource. Required.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Only this key. Empty: the resource and all its keys, but for pauses that operators ordered for single keys.
+    /// Only this key. Empty: the resource and all its keys, except for pauses that an operator set on single keys.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
 }
-/// The resource, resumed.
+/// The result of resuming.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResumeResourceResponse {
-    /// As it is now.
+    /// The resource after the change.
     #[prost(message, optional, tag = "1")]
     pub resource: ::core::option::Option<Resource>,
 }
-/// Says what becomes of a key.
+/// Changes the state of a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetKeyStateRequest {
     /// The resource. Required.
@@ -2501,14 +2524,14 @@ pub struct SetKeyStateRequest {
     #[prost(enumeration = "KeyState", tag = "3")]
     pub state: i32,
 }
-/// The resource with the key.
+/// The result of changing a key's state.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetKeyStateResponse {
-    /// As it is now.
+    /// The resource after the change.
     #[prost(message, optional, tag = "1")]
     pub resource: ::core::option::Option<Resource>,
 }
-/// Reads live figures.
+/// Reads the current usage of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResourceUsageRequest {
     /// The resource.
@@ -2517,12 +2540,12 @@ pub struct GetResourceUsageRequest {
     /// Only this key, consumer or subject. Empty: all.
     #[prost(string, tag = "2")]
     pub scope_value: ::prost::alloc::string::String,
-    /// How many keys, consumers or subjects to show of each limit, those with the least left first: 1 to 1,000, default
-    /// 100.
+    /// How many keys, consumers or subjects to return for each limit: 1 to 1,000, default 100. Those with the least room
+    /// come first.
     #[prost(uint32, tag = "3")]
     pub max_scope_values: u32,
 }
-/// Live figures.
+/// The current usage of a resource.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetResourceUsageResponse {
     /// The resource, with its pauses and the states of its keys.
@@ -2534,17 +2557,17 @@ pub struct GetResourceUsageResponse {
     /// The slots that are held: the first 10,000, and no more than fit in 2 MiB.
     #[prost(message, repeated, tag = "3")]
     pub held: ::prost::alloc::vec::Vec<HeldSlot>,
-    /// Permits without slots that can still be released with a refund or a true cost.
+    /// The number of permits without slots that can still be released with a refund or an actual cost.
     #[prost(uint64, tag = "4")]
     pub settleable_permits: u64,
     /// One for each budget, in the resource's order.
     #[prost(message, repeated, tag = "5")]
     pub budgets: ::prost::alloc::vec::Vec<BudgetFigures>,
-    /// Who uses the resource or waits for it, those that use most first, at most 1,000. Consumers that neither hold slots
-    /// nor wait are shown only where there are budgets.
+    /// The consumers that use the resource or wait for it, heaviest users first, at most 1,000. Consumers that hold no
+    /// slots and are not waiting appear only if the resource has budgets.
     #[prost(message, repeated, tag = "6")]
     pub consumers: ::prost::alloc::vec::Vec<ConsumerFigures>,
-    /// How many requests wait.
+    /// The number of waiting requests.
     #[prost(uint64, tag = "7")]
     pub waiting: u64,
 }
@@ -2554,13 +2577,13 @@ pub struct BudgetFigures {
     /// The budget's name.
     #[prost(string, tag = "1")]
     pub budget: ::prost::alloc::string::String,
-    /// Its schedule is open now.
+    /// True if the budget's schedule is open now.
     #[prost(bool, tag = "2")]
     pub open: bool,
-    /// How long until it opens or closes. Absent: it never does.
+    /// The time until the schedule next opens or closes. Absent: it never does.
     #[prost(message, optional, tag = "3")]
     pub changes_in: ::core::option::Option<::prost_types::Duration>,
-    /// Its share of each limit, by scope value; those with the least left first.
+    /// The budget's share of each limit, by scope value. Those with the least room come first.
     #[prost(message, repeated, tag = "4")]
     pub uses: ::prost::alloc::vec::Vec<BudgetUse>,
 }
@@ -2573,20 +2596,20 @@ pub struct BudgetUse {
     /// The key; empty for a limit of the whole resource.
     #[prost(string, tag = "2")]
     pub scope_value: ::prost::alloc::string::String,
-    /// What is reserved for these consumers.
+    /// The amount reserved for these consumers.
     #[prost(uint64, tag = "3")]
     pub reserve: u64,
-    /// What is left of that.
+    /// The unused part of the reserve.
     #[prost(uint64, tag = "4")]
     pub reserve_left: u64,
-    /// The most that they get together.
+    /// The most that these consumers can use together.
     #[prost(uint64, tag = "5")]
     pub ceiling: u64,
-    /// What they use.
+    /// The amount that they use.
     #[prost(uint64, tag = "6")]
     pub used: u64,
 }
-/// What one consumer uses, and waits for.
+/// The usage and the waiting requests of one consumer.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumerFigures {
     /// The consumer; may be empty.
@@ -2595,29 +2618,29 @@ pub struct ConsumerFigures {
     /// Its budget. Empty: none.
     #[prost(string, tag = "2")]
     pub budget: ::prost::alloc::string::String,
-    /// Its waiting requests with PRIORITY_HIGH.
+    /// The number of its waiting requests with PRIORITY_HIGH.
     #[prost(uint64, tag = "3")]
     pub waiting_high: u64,
-    /// Those with PRIORITY_MEDIUM.
+    /// The number with PRIORITY_MEDIUM.
     #[prost(uint64, tag = "4")]
     pub waiting_medium: u64,
-    /// Those with PRIORITY_LOW.
+    /// The number with PRIORITY_LOW.
     #[prost(uint64, tag = "5")]
     pub waiting_low: u64,
-    /// How long the oldest of them has waited.
+    /// How long its oldest request has waited.
     #[prost(message, optional, tag = "6")]
     pub oldest_wait: ::core::option::Option<::prost_types::Duration>,
-    /// What it uses of each limit. Without budgets, only slots are counted by consumer.
+    /// Its usage of each limit. Without budgets, the server counts only slots by consumer.
     #[prost(message, repeated, tag = "7")]
     pub uses: ::prost::alloc::vec::Vec<ConsumerUse>,
 }
-/// What a consumer uses of a limit.
+/// One consumer's usage of a limit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerUse {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// Over all keys and subjects.
+    /// The total across all keys and subjects.
     #[prost(uint64, tag = "2")]
     pub used: u64,
 }
@@ -2627,10 +2650,10 @@ pub struct LimitFigures {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// One for a limit of the whole resource. For others, those with the least left.
+    /// One counter for a limit of the whole resource. For other scopes, the counters with the least room.
     #[prost(message, repeated, tag = "2")]
     pub counters: ::prost::alloc::vec::Vec<CounterFigures>,
-    /// How many keys, consumers or subjects it counts.
+    /// How many keys, consumers or subjects the limit tracks.
     #[prost(uint64, tag = "3")]
     pub scope_values: u64,
 }
@@ -2640,26 +2663,25 @@ pub struct CounterFigures {
     /// The key, consumer or subject; empty for a limit of the whole resource.
     #[prost(string, tag = "1")]
     pub scope_value: ::prost::alloc::string::String,
-    /// The capacity, amount or number of slots that is in force: as defined, or less where the vendor allows less.
+    /// The effective capacity, amount or number of slots: the defined value, or less if the vendor allows less.
     #[prost(uint64, tag = "2")]
     pub amount: u64,
-    /// What is in use: granted in the window, held, or not refilled yet.
+    /// The amount in use: granted in the window, held, or not yet refilled.
     #[prost(uint64, tag = "3")]
     pub used: u64,
-    /// How much could be granted now. Below zero when calls cost more than they had acquired, or after the limit was
-    /// lowered.
+    /// How much the counter can grant now. Negative if calls cost more than they acquired, or after you lower the limit.
     #[prost(int64, tag = "4")]
     pub available: i64,
-    /// How long until nothing of it is in use, if nobody asks meanwhile.
+    /// The time until the whole amount is available again, assuming no more requests.
     #[prost(message, optional, tag = "5")]
     pub full_in: ::core::option::Option<::prost_types::Duration>,
-    /// What others than the fleet have used in this period, according to the vendor.
+    /// How much other users of the account have used in this period, according to the vendor.
     #[prost(uint64, tag = "6")]
     pub used_by_others: u64,
-    /// How long nothing of it is granted, because the vendor wants it.
+    /// How long this counter grants nothing, at the vendor's request.
     #[prost(message, optional, tag = "7")]
     pub held_for: ::core::option::Option<::prost_types::Duration>,
-    /// How slowly it comes back after that.
+    /// The reduced rate that follows `held_for`.
     #[prost(message, optional, tag = "8")]
     pub pace: ::core::option::Option<Pace>,
 }
@@ -2669,10 +2691,10 @@ pub struct HeldSlot {
     /// The limit's name.
     #[prost(string, tag = "1")]
     pub limit: ::prost::alloc::string::String,
-    /// The key, consumer or subject that it counts for. Empty for a limit of the whole resource.
+    /// The key, consumer or subject that the slot counts for. Empty for a limit of the whole resource.
     #[prost(string, tag = "2")]
     pub scope_value: ::prost::alloc::string::String,
-    /// Which slot.
+    /// See `Slot.index`.
     #[prost(uint32, tag = "3")]
     pub index: u32,
     /// See `Slot.generation`.
@@ -2681,35 +2703,36 @@ pub struct HeldSlot {
     /// The permit that holds it.
     #[prost(string, tag = "5")]
     pub permit_id: ::prost::alloc::string::String,
-    /// Who holds it, as the request said.
+    /// The request's consumer.
     #[prost(string, tag = "6")]
     pub consumer: ::prost::alloc::string::String,
-    /// On whose behalf, as the request said.
+    /// The request's subject.
     #[prost(string, tag = "7")]
     pub subject: ::prost::alloc::string::String,
-    /// What for, as the request said.
+    /// The request's operation.
     #[prost(string, tag = "8")]
     pub operation: ::prost::alloc::string::String,
     /// How long it has been held.
     #[prost(message, optional, tag = "9")]
     pub held_for: ::core::option::Option<::prost_types::Duration>,
-    /// What is left of the lease. 0: it has run out, and the slot is kept for `grace` or `quarantine`.
+    /// The remaining lease. 0: the lease has expired, and the slot stays taken for `grace` or `quarantine`.
     #[prost(message, optional, tag = "10")]
     pub lease_left: ::core::option::Option<::prost_types::Duration>,
 }
-/// What to do when a call names an operation that its resource does not know. Calls that name none are always accepted.
+/// What to do if a request names an operation that its resource does not know. Requests without an operation are always
+/// accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum UnknownOperations {
     /// The default.
     Unspecified = 0,
-    /// Accept the call. It is reported only if the operation looks like a misspelt known one.
+    /// Accept the request. Report it only if the operation looks like a misspelling of a known one.
     Accept = 1,
-    /// Accept and report it: the metric `tollgate_unknown_operations_total` counts it, and the leader's log has a warning,
-    /// at most one a minute for each resource.
+    /// Accept the request and report it: the metric `tollgate_unknown_operations_total` counts it, and the leader logs a
+    /// warning, at most once a minute for each resource.
     Report = 2,
-    /// Refuse it with INVALID_ARGUMENT, and report it. This also goes for EstimateWork, and for ReportFeedback without a
-    /// permit.
+    /// Refuse the request with INVALID_ARGUMENT and report it. This also applies to EstimateWork, and to ReportFeedback
+    /// without a permit.
     Refuse = 3,
 }
 impl UnknownOperations {
@@ -2789,19 +2812,19 @@ impl Weekday {
         }
     }
 }
-/// Whether permits take a key.
+/// Whether permits can use a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum KeyState {
     /// Never sent; refused in requests.
     Unspecified = 0,
-    /// Permits take it.
+    /// New permits can use the key.
     Active = 1,
-    /// No new permit takes it. Permits that have it can be renewed until they end. GetResourceUsage shows who still holds
-    /// slots with it.
+    /// New permits do not use the key. You can renew existing permits until they end. GetResourceUsage shows who still
+    /// holds slots with the key.
     Draining = 2,
-    /// No new permit takes it, and permits that have it cannot be renewed. For a credential that must not be used any
-    /// more.
+    /// New permits do not use the key, and you cannot renew existing permits. Use this for a credential that must no
+    /// longer be used.
     Disabled = 3,
 }
 impl KeyState {
@@ -2828,11 +2851,11 @@ impl KeyState {
         }
     }
 }
-/// What a limit has one counter for.
+/// Whether a limit has one counter, or one for each key, consumer or subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Scope {
-    /// SCOPE_RESOURCE.
+    /// Same as SCOPE_RESOURCE.
     Unspecified = 0,
     /// One counter for the whole resource.
     Resource = 1,
@@ -2873,20 +2896,20 @@ impl Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Anchor {
-    /// ANCHOR_EPOCH.
+    /// Same as ANCHOR_EPOCH.
     Unspecified = 0,
     /// At multiples of the period since 1970-01-01T00:00:00Z, such as each full hour or minute.
     Epoch = 1,
     /// At midnight in a time zone.
     Midnight = 2,
-    /// With the first call after the last window has ended. Release the permits of such calls: until a release says
-    /// OUTCOME_OK, the first call may have been lost on the way, and the window ends a period after the newest call
-    /// instead.
+    /// With the first call after the previous window has ended. Release your permits when you use this anchor. Until a
+    /// release reports OUTCOME_OK, the first call may not have reached the vendor, so the window ends one period after the
+    /// newest call instead.
     FirstRequest = 3,
-    /// At midnight in a time zone, on one day of each month: `month_day`. Refused with NOT_ALL_UPGRADED while a member is of
-    /// version 0.1.0, as is ANCHOR_WEEK.
+    /// At midnight in a time zone, on the `month_day` of each month. This anchor and ANCHOR_WEEK fail with
+    /// NOT_ALL_UPGRADED while any member runs version 0.1.0.
     Month = 4,
-    /// At midnight in a time zone, on one day of each week: `weekday`.
+    /// At midnight in a time zone, on the `weekday` of each week.
     Week = 5,
 }
 impl Anchor {
@@ -2928,7 +2951,7 @@ pub mod resource_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Manages resources. A change is on the disks of a quorum before it is answered.
+    /// Manages resources. The server responds only after a quorum has written the change to disk.
     #[derive(Debug, Clone)]
     pub struct ResourceServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3009,15 +3032,15 @@ pub mod resource_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Adds a resource.
+        /// Creates a resource.
         ///
         /// Errors:
         ///
         /// * ALREADY_EXISTS RESOURCE_EXISTS.
-        /// * INVALID_ARGUMENT: names each wrong field.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_RESOURCES: there are 100,000.
-        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has created as many as its share allows.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the counters of all resources would take over 3 GiB.
+        /// * INVALID_ARGUMENT: names each invalid field.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_RESOURCES: the cluster already has 100,000 resources.
+        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has created as many resources as its share allows.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the counters of all resources would use more than 3 GiB.
         pub async fn create_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateResourceRequest>,
@@ -3063,7 +3086,7 @@ pub mod resource_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ResourceService", "GetResource"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads all resources, by name, page by page.
+        /// Lists resources in pages, sorted by name.
         pub async fn list_resources(
             &mut self,
             request: impl tonic::IntoRequest<super::ListResourcesRequest>,
@@ -3088,16 +3111,16 @@ pub mod resource_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ResourceService", "ListResources"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces a resource's definition. A limit that keeps its name, or names its old one (`Limit.renamed_from`), keeps
-        /// its state, so a change never refills it. A new limit starts fresh; a limit that is gone loses its state.
+        /// Replaces a resource's definition. A limit keeps its state if it keeps its name or sets `Limit.renamed_from`, so an
+        /// update never refills it. A new limit starts unused, and a removed limit loses its state.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND RESOURCE_NOT_FOUND.
-        /// * ABORTED STALE_GENERATION: somebody else has changed it since. Read it again.
-        /// * INVALID_ARGUMENT: also when a limit keeps its name but changes its kind, scope or dimension. Give the limit
-        ///  another name, or delete the resource and create it again.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: as CreateResource.
+        /// * ABORTED STALE_GENERATION: the resource has changed since you read it. Read it again.
+        /// * INVALID_ARGUMENT: also if a limit keeps its name but changes its kind, scope or dimension. Give the limit another
+        ///  name, or delete the resource and create it again.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: as in CreateResource.
         pub async fn update_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateResourceRequest>,
@@ -3121,8 +3144,8 @@ pub mod resource_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a resource with the state of its limits and its permits. Clients that hold one get PERMIT_ENDED. Create
-        /// the resource again to reset it.
+        /// Deletes a resource, the state of its limits, and its permits. Clients that hold one of its permits get
+        /// PERMIT_ENDED. To reset a resource, delete it and create it again.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; ABORTED STALE_GENERATION.
         pub async fn delete_resource(
@@ -3148,9 +3171,9 @@ pub mod resource_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Stops grants on a resource, or with one of its keys, for a while: requests wait, or are denied with
-        /// DENIAL_REASON_PAUSED. Permits that were granted before can be renewed and released. It replaces an earlier pause of
-        /// the same resource or key, and survives changes of the definition.
+        /// Stops granting permits for a resource, or for one of its keys. Requests wait, or are denied with
+        /// DENIAL_REASON_PAUSED. You can still renew and release existing permits. The pause replaces an earlier pause of the
+        /// same resource or key, and survives updates of the definition.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT, also for a key that the resource does not have.
         pub async fn pause_resource(
@@ -3177,12 +3200,12 @@ pub mod resource_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ResourceService", "PauseResource"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a pause at once, and everything that the vendor's answers caused: waits, circuits, paces, and limits that are
-        /// held or tightened. With a key, only that key's. Without one, those of the resource and all its keys, but not the
-        /// pauses that operators ordered for single keys. What others had used stays debited. It is no error when nothing is
-        /// paused.
+        /// Ends a pause immediately, and clears the effects of vendor responses: waits, open circuits, reduced rates, and held
+        /// or tightened limits. With a key, it resumes only that key. Without one, it resumes the resource and all its keys,
+        /// but keeps pauses that an operator set on single keys. Usage that the vendor reported for other users of the account
+        /// stays debited. The call succeeds even if nothing is paused.
         ///
-        /// Errors: as PauseResource.
+        /// Errors: as in PauseResource.
         pub async fn resume_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::ResumeResourceRequest>,
@@ -3209,9 +3232,9 @@ pub mod resource_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Takes a key out of use, or back into use, without a change of the definition.
+        /// Drains, disables or reactivates a key without changing the definition.
         ///
-        /// Errors: as PauseResource.
+        /// Errors: as in PauseResource.
         pub async fn set_key_state(
             &mut self,
             request: impl tonic::IntoRequest<super::SetKeyStateRequest>,
@@ -3236,7 +3259,7 @@ pub mod resource_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ResourceService", "SetKeyState"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads how much of a resource is in use, by limit and scope value, and every slot that is held.
+        /// Reads the current usage of a resource, by limit and scope value, and the slots that are held.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND.
         pub async fn get_resource_usage(
@@ -3280,15 +3303,15 @@ pub mod resource_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ResourceServiceServer.
     #[async_trait]
     pub trait ResourceService: std::marker::Send + std::marker::Sync + 'static {
-        /// Adds a resource.
+        /// Creates a resource.
         ///
         /// Errors:
         ///
         /// * ALREADY_EXISTS RESOURCE_EXISTS.
-        /// * INVALID_ARGUMENT: names each wrong field.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_RESOURCES: there are 100,000.
-        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has created as many as its share allows.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the counters of all resources would take over 3 GiB.
+        /// * INVALID_ARGUMENT: names each invalid field.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_RESOURCES: the cluster already has 100,000 resources.
+        /// * RESOURCE_EXHAUSTED TOKEN_QUOTA_EXCEEDED: the token has created as many resources as its share allows.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: the counters of all resources would use more than 3 GiB.
         async fn create_resource(
             &self,
             request: tonic::Request<super::CreateResourceRequest>,
@@ -3298,7 +3321,7 @@ pub mod resource_service_server {
             &self,
             request: tonic::Request<super::GetResourceRequest>,
         ) -> std::result::Result<tonic::Response<super::Resource>, tonic::Status>;
-        /// Reads all resources, by name, page by page.
+        /// Lists resources in pages, sorted by name.
         async fn list_resources(
             &self,
             request: tonic::Request<super::ListResourcesRequest>,
@@ -3306,31 +3329,31 @@ pub mod resource_service_server {
             tonic::Response<super::ListResourcesResponse>,
             tonic::Status,
         >;
-        /// Replaces a resource's definition. A limit that keeps its name, or names its old one (`Limit.renamed_from`), keeps
-        /// its state, so a change never refills it. A new limit starts fresh; a limit that is gone loses its state.
+        /// Replaces a resource's definition. A limit keeps its state if it keeps its name or sets `Limit.renamed_from`, so an
+        /// update never refills it. A new limit starts unused, and a removed limit loses its state.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND RESOURCE_NOT_FOUND.
-        /// * ABORTED STALE_GENERATION: somebody else has changed it since. Read it again.
-        /// * INVALID_ARGUMENT: also when a limit keeps its name but changes its kind, scope or dimension. Give the limit
-        ///  another name, or delete the resource and create it again.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: as CreateResource.
+        /// * ABORTED STALE_GENERATION: the resource has changed since you read it. Read it again.
+        /// * INVALID_ARGUMENT: also if a limit keeps its name but changes its kind, scope or dimension. Give the limit another
+        ///  name, or delete the resource and create it again.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_COUNTERS: as in CreateResource.
         async fn update_resource(
             &self,
             request: tonic::Request<super::UpdateResourceRequest>,
         ) -> std::result::Result<tonic::Response<super::Resource>, tonic::Status>;
-        /// Removes a resource with the state of its limits and its permits. Clients that hold one get PERMIT_ENDED. Create
-        /// the resource again to reset it.
+        /// Deletes a resource, the state of its limits, and its permits. Clients that hold one of its permits get
+        /// PERMIT_ENDED. To reset a resource, delete it and create it again.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; ABORTED STALE_GENERATION.
         async fn delete_resource(
             &self,
             request: tonic::Request<super::DeleteResourceRequest>,
         ) -> std::result::Result<tonic::Response<()>, tonic::Status>;
-        /// Stops grants on a resource, or with one of its keys, for a while: requests wait, or are denied with
-        /// DENIAL_REASON_PAUSED. Permits that were granted before can be renewed and released. It replaces an earlier pause of
-        /// the same resource or key, and survives changes of the definition.
+        /// Stops granting permits for a resource, or for one of its keys. Requests wait, or are denied with
+        /// DENIAL_REASON_PAUSED. You can still renew and release existing permits. The pause replaces an earlier pause of the
+        /// same resource or key, and survives updates of the definition.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT, also for a key that the resource does not have.
         async fn pause_resource(
@@ -3340,12 +3363,12 @@ pub mod resource_service_server {
             tonic::Response<super::PauseResourceResponse>,
             tonic::Status,
         >;
-        /// Ends a pause at once, and everything that the vendor's answers caused: waits, circuits, paces, and limits that are
-        /// held or tightened. With a key, only that key's. Without one, those of the resource and all its keys, but not the
-        /// pauses that operators ordered for single keys. What others had used stays debited. It is no error when nothing is
-        /// paused.
+        /// Ends a pause immediately, and clears the effects of vendor responses: waits, open circuits, reduced rates, and held
+        /// or tightened limits. With a key, it resumes only that key. Without one, it resumes the resource and all its keys,
+        /// but keeps pauses that an operator set on single keys. Usage that the vendor reported for other users of the account
+        /// stays debited. The call succeeds even if nothing is paused.
         ///
-        /// Errors: as PauseResource.
+        /// Errors: as in PauseResource.
         async fn resume_resource(
             &self,
             request: tonic::Request<super::ResumeResourceRequest>,
@@ -3353,9 +3376,9 @@ pub mod resource_service_server {
             tonic::Response<super::ResumeResourceResponse>,
             tonic::Status,
         >;
-        /// Takes a key out of use, or back into use, without a change of the definition.
+        /// Drains, disables or reactivates a key without changing the definition.
         ///
-        /// Errors: as PauseResource.
+        /// Errors: as in PauseResource.
         async fn set_key_state(
             &self,
             request: tonic::Request<super::SetKeyStateRequest>,
@@ -3363,7 +3386,7 @@ pub mod resource_service_server {
             tonic::Response<super::SetKeyStateResponse>,
             tonic::Status,
         >;
-        /// Reads how much of a resource is in use, by limit and scope value, and every slot that is held.
+        /// Reads the current usage of a resource, by limit and scope value, and the slots that are held.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND.
         async fn get_resource_usage(
@@ -3374,7 +3397,7 @@ pub mod resource_service_server {
             tonic::Status,
         >;
     }
-    /// Manages resources. A change is on the disks of a quorum before it is answered.
+    /// Manages resources. The server responds only after a quorum has written the change to disk.
     #[derive(Debug)]
     pub struct ResourceServiceServer<T> {
         inner: Arc<T>,
@@ -3906,40 +3929,39 @@ pub mod resource_service_server {
 /// Work to plan.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EstimateWorkRequest {
-    /// How many records: 1 to 1,000,000,000.
+    /// The number of records: 1 to 1,000,000,000.
     #[prost(uint64, tag = "1")]
     pub records: u64,
-    /// What is called for each record: 1 to 16 steps. Steps on different resources run at the same time, as in a pipeline.
+    /// The calls to make for each record: 1 to 16 steps. Steps on different resources run concurrently, as in a pipeline.
     #[prost(message, repeated, tag = "2")]
     pub steps: ::prost::alloc::vec::Vec<WorkStep>,
-    /// Who does it; selects budgets. As AcquirePermitRequest.consumer.
+    /// The consumer that does the work, as in AcquirePermitRequest.consumer. It selects the budgets.
     #[prost(string, tag = "3")]
     pub consumer: ::prost::alloc::string::String,
-    /// How urgent it is: what waits with the same or a higher priority goes first. Default PRIORITY_MEDIUM.
+    /// The priority of the work. Waiting requests with the same or a higher priority go first. Default PRIORITY_MEDIUM.
     #[prost(enumeration = "Priority", tag = "4")]
     pub priority: i32,
-    /// How many subjects (users, mailboxes, bases…) the records belong to: 1 to 1,000,000,000, default 1. A limit with
-    /// SCOPE_SUBJECT allows so many times as much.
+    /// How many subjects (such as users, mailboxes or bases) the records belong to: 1 to 1,000,000,000, default 1. A limit
+    /// with SCOPE_SUBJECT allows its amount for each of them.
     #[prost(uint64, tag = "5")]
     pub subjects: u64,
 }
 /// Calls to one resource.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkStep {
-    /// The resource. Required; several steps may name the same.
+    /// The resource. Required. Several steps can name the same resource.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
     /// As AcquirePermitRequest.operation.
     #[prost(string, tag = "2")]
     pub operation: ::prost::alloc::string::String,
-    /// Calls for each record, when one call serves one record or less: 1 to 1,000; default 1.
+    /// Calls per record, if each record needs one or more calls: 1 to 1,000, default 1.
     #[prost(uint32, tag = "3")]
     pub calls_per_record: u32,
-    /// Records in each call, when a call carries a batch: 1 to 10,000; default 1. Not together with calls_per_record above
-    /// 1.
+    /// Records per call, if each call carries a batch: 1 to 10,000, default 1. Not allowed with calls_per_record above 1.
     #[prost(uint32, tag = "4")]
     pub records_per_call: u32,
-    /// The weight of one call; as AcquirePermitRequest.cost.
+    /// As AcquirePermitRequest.cost, for one call.
     #[prost(uint64, optional, tag = "5")]
     pub cost: ::core::option::Option<u64>,
     /// As AcquirePermitRequest.amounts, for one call.
@@ -3958,16 +3980,16 @@ pub struct WorkStep {
 /// The plan.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EstimateWorkResponse {
-    /// The work can be done. If not, a step says why.
+    /// True if the work can finish. Otherwise, `StepEstimate.impossible` says why not.
     #[prost(bool, tag = "1")]
     pub possible: bool,
-    /// How long all of it takes. Absent if it is impossible.
+    /// How long all the work takes. Absent if it is impossible.
     #[prost(message, optional, tag = "2")]
     pub duration: ::core::option::Option<::prost_types::Duration>,
-    /// When it would be done, by the cluster's wall clock. Absent if it is impossible.
+    /// When the work would finish, by the cluster's wall clock. Absent if it is impossible.
     #[prost(message, optional, tag = "3")]
     pub done_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// The step that takes longest: its position in `steps`. If the work is impossible, the first step that is.
+    /// The index in `steps` of the step that takes longest. If the work is impossible, the first impossible step.
     #[prost(uint32, tag = "4")]
     pub binding_step: u32,
     /// One for each step of the request, in its order.
@@ -3977,28 +3999,29 @@ pub struct EstimateWorkResponse {
 /// The plan of one step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepEstimate {
-    /// Calls in all.
+    /// The total number of calls.
     #[prost(uint64, tag = "1")]
     pub calls: u64,
-    /// How long until the last call can go, or has returned where slots are limited. Absent if the step is impossible.
+    /// The time until the last call can start or, with a concurrency limit, until it returns. Absent if the step is
+    /// impossible.
     #[prost(message, optional, tag = "2")]
     pub duration: ::core::option::Option<::prost_types::Duration>,
-    /// The limit that holds the calls up most, or forbids them. Empty: none does.
+    /// The limit that delays the calls most, or makes them impossible. Empty if there is none.
     #[prost(string, tag = "3")]
     pub limit: ::prost::alloc::string::String,
-    /// Set when a budget holds them up, not the limit itself.
+    /// Set if a budget delays the calls, rather than the limit itself.
     #[prost(enumeration = "BudgetCause", tag = "4")]
     pub budget_cause: i32,
-    /// Why the step is impossible, for people. Else empty.
+    /// A human-readable reason why the step is impossible. Otherwise empty.
     #[prost(string, tag = "5")]
     pub impossible: ::prost::alloc::string::String,
-    /// How long until the first call can go. Absent if the step is impossible.
+    /// The time until the first call can start. Absent if the step is impossible.
     #[prost(message, optional, tag = "6")]
     pub first_call_after: ::core::option::Option<::prost_types::Duration>,
-    /// Requests that wait already and go first.
+    /// The number of requests that are already waiting and go first.
     #[prost(uint64, tag = "7")]
     pub waiting_ahead: u64,
-    /// Set when a refusal by the vendor holds them up for longer than any limit: the calls that it concerns.
+    /// If a refusal by the vendor delays the calls longer than any limit: the calls that the refusal affects.
     #[prost(message, optional, tag = "8")]
     pub refused: ::core::option::Option<CallScope>,
 }
@@ -4013,7 +4036,7 @@ pub mod planning_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Answers questions about work that has not begun.
+    /// Estimates work before you start it.
     #[derive(Debug, Clone)]
     pub struct PlanningServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4094,17 +4117,17 @@ pub mod planning_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Estimates how long some work would take, which limit holds it up, and when it would be done. It counts what is in use
-        /// now, what waits already, budgets, schedules and pauses, and assumes that nobody else asks meanwhile. Nothing is
-        /// reserved or changed.
+        /// Estimates how long work would take, which limit is the bottleneck, and when the work would finish. The estimate
+        /// accounts for current usage, waiting requests, budgets, schedules and pauses. The call reserves and changes nothing.
         ///
-        /// It assumes that others keep their slots until their leases end, and that calls are spread evenly over the subjects,
-        /// for which nobody else calls. Estimates of up to 2,000 calls are exact, others within about 1 %, or several percent
-        /// where several limits hold the work up in turn. Work that takes few windows can be off by one of them.
+        /// The estimate assumes that no other requests arrive, that current holders keep their slots until their leases end,
+        /// and that the calls are spread evenly over subjects that nothing else uses. It is exact for up to 2,000 calls.
+        /// Larger estimates are within about 1 %, or several percent if several limits take turns as the bottleneck. Work that
+        /// spans few windows can be off by one window.
         ///
-        /// Work that can never be done, or takes over 400 days, is an answer, not an error.
+        /// If the work can never finish, or takes more than 400 days, you get a normal response, not an error.
         ///
-        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT as AcquirePermit; RESOURCE_EXHAUSTED OVERLOADED.
+        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT as in AcquirePermit; RESOURCE_EXHAUSTED OVERLOADED.
         pub async fn estimate_work(
             &mut self,
             request: impl tonic::IntoRequest<super::EstimateWorkRequest>,
@@ -4144,17 +4167,17 @@ pub mod planning_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PlanningServiceServer.
     #[async_trait]
     pub trait PlanningService: std::marker::Send + std::marker::Sync + 'static {
-        /// Estimates how long some work would take, which limit holds it up, and when it would be done. It counts what is in use
-        /// now, what waits already, budgets, schedules and pauses, and assumes that nobody else asks meanwhile. Nothing is
-        /// reserved or changed.
+        /// Estimates how long work would take, which limit is the bottleneck, and when the work would finish. The estimate
+        /// accounts for current usage, waiting requests, budgets, schedules and pauses. The call reserves and changes nothing.
         ///
-        /// It assumes that others keep their slots until their leases end, and that calls are spread evenly over the subjects,
-        /// for which nobody else calls. Estimates of up to 2,000 calls are exact, others within about 1 %, or several percent
-        /// where several limits hold the work up in turn. Work that takes few windows can be off by one of them.
+        /// The estimate assumes that no other requests arrive, that current holders keep their slots until their leases end,
+        /// and that the calls are spread evenly over subjects that nothing else uses. It is exact for up to 2,000 calls.
+        /// Larger estimates are within about 1 %, or several percent if several limits take turns as the bottleneck. Work that
+        /// spans few windows can be off by one window.
         ///
-        /// Work that can never be done, or takes over 400 days, is an answer, not an error.
+        /// If the work can never finish, or takes more than 400 days, you get a normal response, not an error.
         ///
-        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT as AcquirePermit; RESOURCE_EXHAUSTED OVERLOADED.
+        /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT as in AcquirePermit; RESOURCE_EXHAUSTED OVERLOADED.
         async fn estimate_work(
             &self,
             request: tonic::Request<super::EstimateWorkRequest>,
@@ -4163,7 +4186,7 @@ pub mod planning_service_server {
             tonic::Status,
         >;
     }
-    /// Answers questions about work that has not begun.
+    /// Estimates work before you start it.
     #[derive(Debug)]
     pub struct PlanningServiceServer<T> {
         inner: Arc<T>,
@@ -4325,77 +4348,77 @@ pub mod planning_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Which part of the history.
+/// Selects a part of the history.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetHistoryRequest {
-    /// How far back. Default HISTORY_PERIOD_HOUR.
+    /// The period to return. Default HISTORY_PERIOD_HOUR.
     #[prost(enumeration = "HistoryPeriod", tag = "1")]
     pub period: i32,
     /// Only this resource. Empty: all.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
-/// The history. Each list of numbers has one for each step, the oldest first; it is empty where all are 0.
+/// The history. Each series has one number for each step, oldest first. A series that is all zeros is empty.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetHistoryResponse {
     /// When the first step began, by the cluster's wall clock.
     #[prost(message, optional, tag = "1")]
     pub begins_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// How long a step is. The last one is not over yet.
+    /// The length of a step. The last step is still in progress.
     #[prost(message, optional, tag = "2")]
     pub step: ::core::option::Option<::prost_types::Duration>,
-    /// How many steps there are.
+    /// The number of steps.
     #[prost(uint32, tag = "3")]
     pub steps: u32,
-    /// By name.
+    /// The resources, sorted by name.
     #[prost(message, repeated, tag = "4")]
     pub resources: ::prost::alloc::vec::Vec<ResourceHistory>,
-    /// All other resources together. Absent if there are none, or if the token is not for all.
+    /// The sum of all other resources. Absent if there are none, or if the token does not cover all resources.
     #[prost(message, optional, tag = "5")]
     pub others: ::core::option::Option<ResourceHistory>,
 }
-/// What was done to one resource.
+/// The history of one resource.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResourceHistory {
-    /// The resource. Empty for the sum of others.
+    /// The resource. Empty in `GetHistoryResponse.others`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Calls that were permitted, without those that were reported as never sent.
+    /// Calls that got a permit, excluding those reported as not sent.
     #[prost(uint64, repeated, tag = "2")]
     pub calls: ::prost::alloc::vec::Vec<u64>,
-    /// Calls that the vendor refused because of its limits, as clients report them.
+    /// Calls that the vendor refused because of its limits, as reported by clients.
     #[prost(uint64, repeated, tag = "3")]
     pub throttled: ::prost::alloc::vec::Vec<u64>,
-    /// Calls that the vendor refused as wrong.
+    /// Calls that the vendor rejected as invalid.
     #[prost(uint64, repeated, tag = "4")]
     pub client_errors: ::prost::alloc::vec::Vec<u64>,
     /// Calls that failed at the vendor.
     #[prost(uint64, repeated, tag = "5")]
     pub server_errors: ::prost::alloc::vec::Vec<u64>,
-    /// Calls without an answer in time.
+    /// Calls that timed out.
     #[prost(uint64, repeated, tag = "6")]
     pub timeouts: ::prost::alloc::vec::Vec<u64>,
-    /// The most requests that waited at a time, looked at every 10 s.
+    /// The peak number of waiting requests, sampled every 10 s.
     #[prost(uint64, repeated, tag = "7")]
     pub waiting: ::prost::alloc::vec::Vec<u64>,
-    /// Who used the quota, by name.
+    /// The usage of each consumer, sorted by name.
     #[prost(message, repeated, tag = "8")]
     pub consumers: ::prost::alloc::vec::Vec<ConsumerHistory>,
-    /// The same of all other consumers together.
+    /// The total usage of all other consumers.
     #[prost(uint64, repeated, tag = "9")]
     pub other_consumers: ::prost::alloc::vec::Vec<u64>,
 }
-/// What one consumer used.
+/// The usage of one consumer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerHistory {
     /// The consumer. May be empty.
     #[prost(string, tag = "1")]
     pub consumer: ::prost::alloc::string::String,
-    /// What its calls weighed on limits without a dimension: their cost, corrected when they are released.
+    /// The cost of its calls on limits without a dimension, including corrections at release.
     #[prost(uint64, repeated, tag = "2")]
     pub cost: ::prost::alloc::vec::Vec<u64>,
 }
-/// How far back.
+/// The period that the history covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum HistoryPeriod {
@@ -4443,7 +4466,7 @@ pub mod history_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Reads the history, which the nodes keep by themselves. It is the same on each of them, and outlives a change of the leader.
+    /// Reads the history, which the nodes record automatically. It is the same on every node, and survives a leader change.
     #[derive(Debug, Clone)]
     pub struct HistoryServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4524,12 +4547,12 @@ pub mod history_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reads the calls, failures and queues of one period, step by step.
+        /// Returns the calls, failures and queue lengths of one period, as time series.
         ///
-        /// The busiest 96 to 128 resources have figures of their own, and of each resource the busiest 6 to 8 consumers; those of all others are
-        /// summed. A resource without any is not listed, and no error.
+        /// The busiest 96 to 128 resources have their own series, and so do the busiest 6 to 8 consumers of each resource. The
+        /// rest are summed. A resource without data is omitted, which is not an error.
         ///
-        /// Errors: FAILED_PRECONDITION NOT_ALL_UPGRADED: while some nodes are of version 0.1.0 there is no history.
+        /// Errors: FAILED_PRECONDITION NOT_ALL_UPGRADED: there is no history while any node runs version 0.1.0.
         pub async fn get_history(
             &mut self,
             request: impl tonic::IntoRequest<super::GetHistoryRequest>,
@@ -4569,12 +4592,12 @@ pub mod history_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with HistoryServiceServer.
     #[async_trait]
     pub trait HistoryService: std::marker::Send + std::marker::Sync + 'static {
-        /// Reads the calls, failures and queues of one period, step by step.
+        /// Returns the calls, failures and queue lengths of one period, as time series.
         ///
-        /// The busiest 96 to 128 resources have figures of their own, and of each resource the busiest 6 to 8 consumers; those of all others are
-        /// summed. A resource without any is not listed, and no error.
+        /// The busiest 96 to 128 resources have their own series, and so do the busiest 6 to 8 consumers of each resource. The
+        /// rest are summed. A resource without data is omitted, which is not an error.
         ///
-        /// Errors: FAILED_PRECONDITION NOT_ALL_UPGRADED: while some nodes are of version 0.1.0 there is no history.
+        /// Errors: FAILED_PRECONDITION NOT_ALL_UPGRADED: there is no history while any node runs version 0.1.0.
         async fn get_history(
             &self,
             request: tonic::Request<super::GetHistoryRequest>,
@@ -4583,7 +4606,7 @@ pub mod history_service_server {
             tonic::Status,
         >;
     }
-    /// Reads the history, which the nodes keep by themselves. It is the same on each of them, and outlives a change of the leader.
+    /// Reads the history, which the nodes record automatically. It is the same on every node, and survives a leader change.
     #[derive(Debug)]
     pub struct HistoryServiceServer<T> {
         inner: Arc<T>,
@@ -4760,33 +4783,33 @@ pub struct GetClusterResponse {
     /// The Raft term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
-    /// The last log entry that is on the disks of a quorum, as far as is known.
+    /// The last log entry that is known to be on the disks of a quorum.
     #[prost(uint64, tag = "4")]
     pub commit_index: u64,
-    /// The last log entry that the answering node has applied.
+    /// The last log entry that the responding node has applied.
     #[prost(uint64, tag = "5")]
     pub applied_index: u64,
     /// A digest of the state at applied_index. It is the same on every node at the same entry.
     #[prost(string, tag = "6")]
     pub state_hash: ::prost::alloc::string::String,
-    /// The clock that limits and leases go by. It starts at 0 with the cluster.
+    /// The clock that limits and leases use. It starts at 0 when the cluster is created.
     #[prost(message, optional, tag = "7")]
     pub cluster_time: ::core::option::Option<::prost_types::Duration>,
-    /// The node that answers.
+    /// The id of the responding node.
     #[prost(uint64, tag = "8")]
     pub answered_by: u64,
-    /// All members, by id.
+    /// All members, sorted by id.
     #[prost(message, repeated, tag = "9")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// The rules by which commands are applied. They rise by themselves when every member knows higher ones, which
-    /// completes an upgrade. 0: the node that answers has version 0.1.0.
+    /// The version of the rules that the cluster uses to apply commands. It increases automatically once every member
+    /// supports a higher version, which completes an upgrade. 0: the responding node runs version 0.1.0.
     #[prost(uint32, tag = "10")]
     pub rules: u32,
 }
 /// One node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
-    /// 1 or more. Never used again.
+    /// The node's id: 1 or more. Ids are never reused.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// host:port for the other nodes.
@@ -4798,25 +4821,27 @@ pub struct Member {
     /// host:port for metrics and health. May be empty.
     #[prost(string, tag = "4")]
     pub http_address: ::prost::alloc::string::String,
-    /// Whether it votes.
+    /// Whether the node votes.
     #[prost(enumeration = "MemberRole", tag = "5")]
     pub role: i32,
-    /// It leads.
+    /// True if the node is the leader.
     #[prost(bool, tag = "6")]
     pub leader: bool,
-    /// The node that answers heard from it within an election timeout, and can connect to it (always true for itself).
+    /// True if the responding node has heard from this node within an election timeout and can connect to it. Always true
+    /// for the responding node itself.
     #[prost(bool, tag = "7")]
     pub reachable: bool,
-    /// The last log entry that it has on disk. 0 unless the leader answers.
+    /// The last log entry that the node has on disk. 0 unless the leader responds.
     #[prost(uint64, tag = "8")]
     pub matched_index: u64,
-    /// The version of its software; empty until it was heard from.
+    /// The node's software version. Empty until the responding node has heard from it.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
-    /// The highest rules that it knows. 0: it has not said so.
+    /// The highest version of the rules that the node supports. 0: the node has not reported it.
     #[prost(uint32, tag = "10")]
     pub rules: u32,
-    /// Why the node that was asked cannot connect to it, after the address that it tries. Empty while it can.
+    /// If the responding node cannot connect to this node: the address that it tries, followed by the error. Otherwise
+    /// empty.
     #[prost(string, tag = "11")]
     pub unreachable_because: ::prost::alloc::string::String,
 }
@@ -4826,17 +4851,18 @@ pub struct AddMemberRequest {
     /// The new id: 1 or more, never used before in this cluster.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// host:port for the other nodes. Required. No wildcard such as 0.0.0.0; at most 259 bytes; the three addresses differ.
+    /// host:port for the other nodes. Required. At most 259 bytes, and not a wildcard such as 0.0.0.0. The three addresses
+    /// must differ.
     #[prost(string, tag = "2")]
     pub peer_address: ::prost::alloc::string::String,
-    /// host:port for clients. Required. As above.
+    /// host:port for clients. Required. Same rules as for `peer_address`.
     #[prost(string, tag = "3")]
     pub client_address: ::prost::alloc::string::String,
-    /// host:port for metrics and health. May be empty; else as above.
+    /// host:port for metrics and health. Optional. Same rules as for `peer_address`.
     #[prost(string, tag = "4")]
     pub http_address: ::prost::alloc::string::String,
-    /// The node is a member already, and has these addresses from now on: all three, http_address too. NOT_FOUND MEMBER_NOT_FOUND if it
-    /// is none.
+    /// Update an existing member instead of adding one. This replaces all three addresses, including http_address. Fails
+    /// with NOT_FOUND MEMBER_NOT_FOUND if the node is not a member.
     #[prost(bool, tag = "5")]
     pub existing: bool,
 }
@@ -4850,24 +4876,24 @@ pub struct AddMemberResponse {
 /// Removes a node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveMemberRequest {
-    /// Its id: 1 or more.
+    /// The node's id: 1 or more.
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
-/// The node is no member any more.
+/// The node is no longer a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveMemberResponse {}
-/// Hands leadership over.
+/// Transfers leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipRequest {
-    /// To whom; 0: the voter that is furthest along.
+    /// The id of the new leader. 0: the voter with the most up-to-date log.
     #[prost(uint64, tag = "1")]
     pub to: u64,
 }
-/// Leadership was handed over.
+/// Leadership was transferred.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipResponse {
-    /// Who leads now.
+    /// The id of the new leader.
     #[prost(uint64, tag = "1")]
     pub leader_id: u64,
 }
@@ -4877,9 +4903,9 @@ pub struct TransferLeadershipResponse {
 pub enum MemberRole {
     /// Never sent.
     Unspecified = 0,
-    /// It votes.
+    /// The member votes.
     Voter = 1,
-    /// It copies the log, and becomes a voter when it has caught up.
+    /// The member copies the log, and becomes a voter once it has caught up.
     Learner = 2,
 }
 impl MemberRole {
@@ -4996,7 +5022,7 @@ pub mod cluster_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reads the cluster as the leader sees it. Without a leader, as the node that answers sees it.
+        /// Returns the leader's view of the cluster. Without a leader, returns the view of the node that responds.
         pub async fn get_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterRequest>,
@@ -5021,14 +5047,15 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ClusterService", "GetCluster"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds a node. Start it with `join = true` and an empty data directory. It copies the log first, without a vote, and
-        /// becomes a voter by itself: GetCluster shows when. A node that the leader cannot reach never becomes one.
+        /// Adds a node. Start the node with `join = true` and an empty data directory. It first copies the log as a learner,
+        /// and then becomes a voter automatically; GetCluster shows its role. A node that the leader cannot reach never
+        /// becomes a voter.
         ///
         /// Errors:
         ///
-        /// * ALREADY_EXISTS MEMBER_EXISTS: a member has that id or address.
-        /// * FAILED_PRECONDITION MEMBER_REMOVED: a removed id is never used again.
-        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: one change at a time. Try again.
+        /// * ALREADY_EXISTS MEMBER_EXISTS: a member already has that id or address.
+        /// * FAILED_PRECONDITION MEMBER_REMOVED: you cannot reuse the id of a removed member.
+        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
         pub async fn add_member(
             &mut self,
             request: impl tonic::IntoRequest<super::AddMemberRequest>,
@@ -5053,16 +5080,16 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ClusterService", "AddMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a node, dead or alive. A leader hands over first. It is safe to repeat.
+        /// Removes a node, whether or not it is running. A leader first transfers leadership. Safe to retry.
         ///
         /// Errors:
         ///
-        /// * NOT_FOUND MEMBER_NOT_FOUND: there never was such a member.
-        /// * FAILED_PRECONDITION QUORUM_LOST: the voters that answer would be no quorum without it. The message names those
-        ///  that do not: bring them back, or remove them first.
+        /// * NOT_FOUND MEMBER_NOT_FOUND: the member never existed.
+        /// * FAILED_PRECONDITION QUORUM_LOST: without this node, the reachable voters would not form a quorum. The message
+        ///  names the unreachable voters: bring them back, or remove them first.
         /// * FAILED_PRECONDITION LAST_VOTER: the cluster would have no voter.
-        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: one change at a time. Try again.
-        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the leader could not hand over, and stays.
+        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the leader could not transfer leadership, and remains a member.
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
@@ -5087,15 +5114,15 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.ClusterService", "RemoveMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Hands leadership to another voter, which takes about a network round trip.
+        /// Transfers leadership to another voter. This takes about one network round trip.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND MEMBER_NOT_FOUND.
         /// * FAILED_PRECONDITION NOT_A_VOTER.
-        /// * FAILED_PRECONDITION LAST_VOTER: there is no other.
-        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: one change at a time. Try again.
-        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the other node did not take over in time, and the old leader goes on.
+        /// * FAILED_PRECONDITION LAST_VOTER: there is no other voter.
+        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the other node did not take over in time, so the old leader still leads.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
@@ -5137,7 +5164,7 @@ pub mod cluster_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
     #[async_trait]
     pub trait ClusterService: std::marker::Send + std::marker::Sync + 'static {
-        /// Reads the cluster as the leader sees it. Without a leader, as the node that answers sees it.
+        /// Returns the leader's view of the cluster. Without a leader, returns the view of the node that responds.
         async fn get_cluster(
             &self,
             request: tonic::Request<super::GetClusterRequest>,
@@ -5145,14 +5172,15 @@ pub mod cluster_service_server {
             tonic::Response<super::GetClusterResponse>,
             tonic::Status,
         >;
-        /// Adds a node. Start it with `join = true` and an empty data directory. It copies the log first, without a vote, and
-        /// becomes a voter by itself: GetCluster shows when. A node that the leader cannot reach never becomes one.
+        /// Adds a node. Start the node with `join = true` and an empty data directory. It first copies the log as a learner,
+        /// and then becomes a voter automatically; GetCluster shows its role. A node that the leader cannot reach never
+        /// becomes a voter.
         ///
         /// Errors:
         ///
-        /// * ALREADY_EXISTS MEMBER_EXISTS: a member has that id or address.
-        /// * FAILED_PRECONDITION MEMBER_REMOVED: a removed id is never used again.
-        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: one change at a time. Try again.
+        /// * ALREADY_EXISTS MEMBER_EXISTS: a member already has that id or address.
+        /// * FAILED_PRECONDITION MEMBER_REMOVED: you cannot reuse the id of a removed member.
+        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
         async fn add_member(
             &self,
             request: tonic::Request<super::AddMemberRequest>,
@@ -5160,16 +5188,16 @@ pub mod cluster_service_server {
             tonic::Response<super::AddMemberResponse>,
             tonic::Status,
         >;
-        /// Removes a node, dead or alive. A leader hands over first. It is safe to repeat.
+        /// Removes a node, whether or not it is running. A leader first transfers leadership. Safe to retry.
         ///
         /// Errors:
         ///
-        /// * NOT_FOUND MEMBER_NOT_FOUND: there never was such a member.
-        /// * FAILED_PRECONDITION QUORUM_LOST: the voters that answer would be no quorum without it. The message names those
-        ///  that do not: bring them back, or remove them first.
+        /// * NOT_FOUND MEMBER_NOT_FOUND: the member never existed.
+        /// * FAILED_PRECONDITION QUORUM_LOST: without this node, the reachable voters would not form a quorum. The message
+        ///  names the unreachable voters: bring them back, or remove them first.
         /// * FAILED_PRECONDITION LAST_VOTER: the cluster would have no voter.
-        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: one change at a time. Try again.
-        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the leader could not hand over, and stays.
+        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the leader could not transfer leadership, and remains a member.
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
@@ -5177,15 +5205,15 @@ pub mod cluster_service_server {
             tonic::Response<super::RemoveMemberResponse>,
             tonic::Status,
         >;
-        /// Hands leadership to another voter, which takes about a network round trip.
+        /// Transfers leadership to another voter. This takes about one network round trip.
         ///
         /// Errors:
         ///
         /// * NOT_FOUND MEMBER_NOT_FOUND.
         /// * FAILED_PRECONDITION NOT_A_VOTER.
-        /// * FAILED_PRECONDITION LAST_VOTER: there is no other.
-        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: one change at a time. Try again.
-        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the other node did not take over in time, and the old leader goes on.
+        /// * FAILED_PRECONDITION LAST_VOTER: there is no other voter.
+        /// * FAILED_PRECONDITION CHANGE_IN_PROGRESS: another change is in progress. Retry.
+        /// * UNAVAILABLE TRANSFER_TIMED_OUT: the other node did not take over in time, so the old leader still leads.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
@@ -5492,32 +5520,33 @@ pub mod cluster_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A token. What it does not cover does not exist for its bearer.
+/// A token. Resources that it does not cover are invisible to its bearer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Token {
-    /// Its name, for people: up to 64 lower-case letters, digits, `_` and `-`.
+    /// A human-readable name: up to 64 lower-case letters, digits, `_` and `-`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The resources that it covers, 1 to 100: names in which `*` stands for one part, and `**` at the end for all that
-    /// follow, such as `acme/**`. `**` alone covers everything.
+    /// 1 to 100 patterns of the resources that the token covers, such as `acme/**`. `*` matches one segment of a name, and
+    /// a final `**` matches all remaining segments. `**` alone covers everything.
     #[prost(string, repeated, tag = "2")]
     pub resources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What it allows on them; at least one.
+    /// What the token allows on those resources. At least one.
     #[prost(enumeration = "Permission", repeated, tag = "3")]
     pub permissions: ::prost::alloc::vec::Vec<i32>,
-    /// The consumers as which permits are requested, up to 100; none: any.
+    /// The consumers for which the token can request permits, up to 100. Empty: any consumer.
     #[prost(string, repeated, tag = "4")]
     pub consumers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A DNS name. The bearer shows a certificate for it instead of a secret, which an authority of the clients' port has
-    /// signed.
+    /// A DNS name. If set, the bearer presents a client certificate for this name instead of a secret. A certificate
+    /// authority that the client port trusts must have signed the certificate.
     #[prost(string, tag = "5")]
     pub certificate: ::prost::alloc::string::String,
-    /// How long it is valid from now on; absent: until it is revoked.
+    /// How long the token is valid, starting now. Absent: until you revoke it.
     #[prost(message, optional, tag = "6")]
     pub valid_for: ::core::option::Option<::prost_types::Duration>,
-    /// How much its bearer may take of what all share, in percent, 1 to 100; absent: 25. This holds for requests that wait, permits with a
-    /// lease, permits that can be settled, request ids, results, the memory of counters, and the resources that it creates. Where the
-    /// bearer has its share, its oldest entries go, or calls fail with TOKEN_QUOTA_EXCEEDED, or QUEUE_FULL for requests that wait.
+    /// The percentage of the cluster's shared capacity that the token can use: 1 to 100, default 25. It applies to waiting
+    /// requests, permits with a lease, permits that can be settled, request ids, results, counter memory, and the
+    /// resources that the token creates. When the token reaches its share, the server evicts its oldest entries, or its
+    /// calls fail with TOKEN_QUOTA_EXCEEDED (QUEUE_FULL for waiting requests).
     #[prost(uint32, tag = "7")]
     pub share_percent: u32,
 }
@@ -5531,41 +5560,41 @@ pub struct CreateTokenRequest {
 /// The new token.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenResponse {
-    /// To be sent as `authorization: Bearer SECRET`. Empty if the bearer shows a certificate.
+    /// The secret. Send it as `authorization: Bearer SECRET`. Empty for a token with a `certificate`.
     #[prost(string, tag = "1")]
     pub secret: ::prost::alloc::string::String,
 }
 /// Lists the tokens.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTokensRequest {}
-/// All tokens, the oldest first.
+/// All tokens, oldest first.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListTokensResponse {
-    /// The tokens that are valid.
+    /// The valid tokens.
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<Token>,
 }
 /// Revokes a token.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeTokenRequest {
-    /// Its name.
+    /// The token's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-/// It is revoked.
+/// The token is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeTokenResponse {}
 /// What a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Permission {
-    /// Refused.
+    /// Refused in requests.
     Unspecified = 0,
-    /// To acquire, renew, report and release permits.
+    /// Acquire, renew and release permits, and send reports.
     Permits = 1,
-    /// To read definitions and figures, and to plan. With `**`, the cluster, too.
+    /// Read definitions and usage, and estimate work. With `**`, also read the cluster's state.
     Reading = 2,
-    /// To change resources. With `**`, members and tokens, too.
+    /// Change resources. With `**`, also change members and tokens.
     Administration = 3,
 }
 impl Permission {
@@ -5603,7 +5632,8 @@ pub mod token_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Creates, lists and revokes tokens. Who calls needs administration of all resources (`**`); to list them, reading.
+    /// Creates, lists and revokes tokens. You need PERMISSION_ADMINISTRATION on all resources (`**`). To list tokens,
+    /// PERMISSION_READING on them is enough.
     #[derive(Debug, Clone)]
     pub struct TokenServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5684,12 +5714,12 @@ pub mod token_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Creates a token. Its secret is in this answer and nowhere else: the cluster keeps a hash.
+        /// Creates a token. Only this response contains the secret; the cluster stores a hash.
         ///
         /// Errors:
         ///
-        /// * ALREADY_EXISTS TOKEN_EXISTS: a token has that name, or is for that certificate.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_TOKENS: there are 10,000.
+        /// * ALREADY_EXISTS TOKEN_EXISTS: a token with that name or certificate already exists.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_TOKENS: the cluster already has 10,000 tokens.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -5739,12 +5769,12 @@ pub mod token_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.TokenService", "ListTokens"));
             self.inner.unary(req, path, codec).await
         }
-        /// Revokes a token. Once this is answered, no node does anything more for its bearer: streams that are open included, and requests
-        /// that wait for their turn. Permits that were granted before go on until their lease ends.
+        /// Revokes a token. Once this call returns, no node serves the token any more, not even on open streams or for waiting
+        /// requests. Permits that were already granted stay valid until their lease ends.
         ///
         /// Errors:
         ///
-        /// * NOT_FOUND TOKEN_NOT_FOUND: there is no token of that name.
+        /// * NOT_FOUND TOKEN_NOT_FOUND: no token has that name.
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
@@ -5784,12 +5814,12 @@ pub mod token_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with TokenServiceServer.
     #[async_trait]
     pub trait TokenService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a token. Its secret is in this answer and nowhere else: the cluster keeps a hash.
+        /// Creates a token. Only this response contains the secret; the cluster stores a hash.
         ///
         /// Errors:
         ///
-        /// * ALREADY_EXISTS TOKEN_EXISTS: a token has that name, or is for that certificate.
-        /// * RESOURCE_EXHAUSTED TOO_MANY_TOKENS: there are 10,000.
+        /// * ALREADY_EXISTS TOKEN_EXISTS: a token with that name or certificate already exists.
+        /// * RESOURCE_EXHAUSTED TOO_MANY_TOKENS: the cluster already has 10,000 tokens.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -5805,12 +5835,12 @@ pub mod token_service_server {
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
         >;
-        /// Revokes a token. Once this is answered, no node does anything more for its bearer: streams that are open included, and requests
-        /// that wait for their turn. Permits that were granted before go on until their lease ends.
+        /// Revokes a token. Once this call returns, no node serves the token any more, not even on open streams or for waiting
+        /// requests. Permits that were already granted stay valid until their lease ends.
         ///
         /// Errors:
         ///
-        /// * NOT_FOUND TOKEN_NOT_FOUND: there is no token of that name.
+        /// * NOT_FOUND TOKEN_NOT_FOUND: no token has that name.
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
@@ -5819,7 +5849,8 @@ pub mod token_service_server {
             tonic::Status,
         >;
     }
-    /// Creates, lists and revokes tokens. Who calls needs administration of all resources (`**`); to list them, reading.
+    /// Creates, lists and revokes tokens. You need PERMISSION_ADMINISTRATION on all resources (`**`). To list tokens,
+    /// PERMISSION_READING on them is enough.
     #[derive(Debug)]
     pub struct TokenServiceServer<T> {
         inner: Arc<T>,

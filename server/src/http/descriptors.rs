@@ -1,4 +1,4 @@
-//! What the `.proto` files say about the API, for those who make messages of JSON.
+//! The protobuf descriptors of the API, used to convert between JSON and messages.
 
 use std::sync::LazyLock;
 
@@ -17,6 +17,11 @@ const COMPILED_IN: &str = "the descriptor sets are compiled in and decode";
 
 /// The method that a path such as `/tollgate.v1.PermitService/AcquirePermit` names.
 pub fn method(path: &str) -> Option<MethodDescriptor> {
+    method_in(&API, path)
+}
+
+/// Like [`method`], in the given descriptors.
+pub fn method_in(api: &DescriptorPool, path: &str) -> Option<MethodDescriptor> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
-    API.get_service_by_name(service)?.methods().find(|of| of.name() == method)
+    api.get_service_by_name(service)?.methods().find(|of| of.name() == method)
 }

@@ -1,4 +1,4 @@
-//! The rules of a resource's budgets and of its queue. See `validate.rs`.
+//! Validates the budgets and the queue settings of a resource. See `validate.rs`.
 
 use std::{collections::BTreeMap, collections::BTreeSet};
 
@@ -8,19 +8,23 @@ use super::{
 };
 
 impl Budget {
-    /// Patterns of a budget's consumers.
+    /// The most consumer patterns of a budget.
     pub const MAX_CONSUMERS: usize = 32;
     /// The greatest weight.
     pub const MAX_WEIGHT: u32 = 1_000;
-    /// Hours of a budget's schedule.
+    /// The most entries of a budget's schedule.
     pub const MAX_HOURS: usize = 32;
 }
 
 impl Resource {
-    /// Budgets of a resource. Each request is checked against the reserves of all of them.
+    /// The most budgets of a resource. Each request is checked against the reserves of all of them.
     pub const MAX_BUDGETS: usize = 32;
     /// The greatest `max_waiters`.
     pub const MAX_WAITERS: u32 = 200_000;
+    /// The shortest `ageing`.
+    pub const MIN_AGEING: Nanos = Nanos::from_secs(1);
+    /// The longest `ageing`.
+    pub const MAX_AGEING: Nanos = Nanos::from_secs(3600);
 
     pub(super) fn check_budgets(&self, check: &mut Check) {
         check.range("budgets", "", self.budgets.len(), 0, Self::MAX_BUDGETS);
@@ -44,7 +48,7 @@ impl Resource {
         check.range("max_waiters", "", queueing.max_waiters, 1, Self::MAX_WAITERS);
         let most = queueing.max_waiters.max(1);
         check.range_among("max_waiters_per_consumer", "", queueing.max_waiters_per_consumer, 1, most);
-        check.range("ageing", "", queueing.ageing, Nanos::from_secs(1), Nanos::from_secs(3600));
+        check.range("ageing", "", queueing.ageing, Self::MIN_AGEING, Self::MAX_AGEING);
     }
 
     /// `reserved` is what the budgets so far reserve of each limit.
@@ -117,7 +121,7 @@ impl BudgetShare {
         }
     }
 
-    /// What the percentages come to.
+    /// Checks the percentages against the limit's kind and amount.
     fn check_amounts(&self, path: &str, kind: &LimitKind, check: &mut Check) {
         if matches!(kind, LimitKind::LeakyBucket(_)) && self.reserve_percent > 0 {
             check.fails(

@@ -49,4 +49,4 @@ pub use resource::*;
 pub use time::*;
 pub use token::*;
 pub use usage::*;
-pub use validate::{LEASE_MAX, LEASE_MIN};
+pub use validate::{LEASE_MAX, LEASE_MIN, PERIOD_MAX, PERIOD_MIN};

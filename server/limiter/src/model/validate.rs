@@ -1,5 +1,5 @@
-//! The rules of a resource that go beyond a single field's type. Each names its field as the public API does. Those of its
-//! budgets are in `budget_rules.rs`.
+//! Validates a resource beyond the types of its fields. Violations name fields as the public API does. `budget_rules.rs`
+//! validates budgets.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -12,11 +12,11 @@ use super::{
 const HOUR: Nanos = Nanos::from_secs(3600);
 const DAY: Nanos = Nanos::from_secs(24 * 3600);
 
-/// The shortest period: below it, the network's jitter is all there is.
-const PERIOD_MIN: Nanos = Nanos::from_millis(1);
+/// The shortest period: network jitter would dominate a shorter one.
+pub const PERIOD_MIN: Nanos = Nanos::from_millis(1);
 
 /// The longest period: more than a year, so that yearly quotas fit.
-const PERIOD_MAX: Nanos = Nanos::from_secs(400 * 24 * 3600);
+pub const PERIOD_MAX: Nanos = Nanos::from_secs(400 * 24 * 3600);
 
 /// The longest lease: a crashed holder of a longer one would block its slot for days.
 pub const LEASE_MAX: Nanos = DAY;
@@ -25,14 +25,18 @@ pub const LEASE_MAX: Nanos = DAY;
 pub const LEASE_MIN: Nanos = Nanos::from_millis(1);
 
 impl Resource {
-    /// Limits of a resource. Each request is checked against all of them.
+    /// The most limits of a resource. Each request is checked against all of them.
     pub const MAX_LIMITS: usize = 32;
-    /// Keys of a resource. A request that names none may have to try them all.
+    /// The most keys of a resource. A request that names none may have to try them all.
     pub const MAX_KEYS: usize = 100;
     /// The most [`operation_costs`](Resource::operation_costs) of a resource.
     pub const MAX_OPERATION_COSTS: usize = 100;
+    /// The longest `dispatch_tolerance`.
+    pub const MAX_DISPATCH_TOLERANCE: Nanos = HOUR;
+    /// The longest `settle_within`.
+    pub const MAX_SETTLE_WITHIN: Nanos = HOUR;
 
-    /// Checks all rules; the error lists every one that does not hold, in the order of the fields.
+    /// Checks all rules. The error lists every violation, in the order of the fields.
     pub fn validate(&self) -> Result<(), Vec<Violation>> {
         let mut check = Check::default();
         self.check_limits(&mut check);
@@ -90,10 +94,10 @@ impl Resource {
     }
 
     fn check_spans(&self, check: &mut Check) {
-        check.range("dispatch_tolerance", "", self.dispatch_tolerance, Nanos::ZERO, HOUR);
-        check.range("settle_within", "", self.settle_within, Nanos::ZERO, HOUR);
-        // With a skew of at most a quarter of the period, a call can then arrive in two windows at most: windows keep figures
-        // for no more.
+        check.range("dispatch_tolerance", "", self.dispatch_tolerance, Nanos::ZERO, Self::MAX_DISPATCH_TOLERANCE);
+        check.range("settle_within", "", self.settle_within, Nanos::ZERO, Self::MAX_SETTLE_WITHIN);
+        // With a skew of at most a quarter of the period, a call can then arrive in at most two windows. Counters track
+        // only two.
         let shortest = self.limits.iter().filter_map(|limit| limit.window_period()).min();
         if let Some(shortest) =
             shortest.filter(|shortest| self.dispatch_tolerance.0 >= shortest.0.div_ceil(2))
@@ -111,7 +115,7 @@ impl Resource {
 }
 
 impl Limit {
-    /// Operation patterns of a limit.
+    /// The most operation patterns of a limit.
     pub const MAX_OPERATIONS: usize = 32;
     /// The greatest `max_scope_values`.
     pub const MAX_SCOPE_VALUES: u32 = 1_000_000;
@@ -205,16 +209,28 @@ impl FixedWindow {
 }
 
 impl SlidingWindow {
+    /// The highest `resolution`.
+    pub const MAX_RESOLUTION: u32 = 1_000;
+
     fn check(&self, path: &str, check: &mut Check) {
         check.range(path, "amount", self.amount, 1, MAX_AMOUNT);
         check.range(path, "period", self.period, PERIOD_MIN, PERIOD_MAX);
-        check.range(path, "resolution", self.resolution, 1, 1000);
+        check.range(path, "resolution", self.resolution, 1, Self::MAX_RESOLUTION);
     }
 }
 
 impl Concurrency {
+    /// The most slots.
+    pub const MAX_SLOTS: u32 = 100_000;
+    /// The longest `grace`.
+    pub const MAX_GRACE: Nanos = HOUR;
+    /// The longest `counts_after`.
+    pub const MAX_COUNTS_AFTER: Nanos = DAY;
+    /// The longest `quarantine`.
+    pub const MAX_QUARANTINE: Nanos = DAY;
+
     fn check(&self, path: &str, check: &mut Check) {
-        check.range(path, "slots", self.slots, 1, 100_000);
+        check.range(path, "slots", self.slots, 1, Self::MAX_SLOTS);
         check.range(path, "lease_max", self.lease_max, LEASE_MIN, LEASE_MAX);
         check.range_among(
             path,
@@ -223,13 +239,13 @@ impl Concurrency {
             LEASE_MIN,
             self.lease_max.max(LEASE_MIN),
         );
-        check.range(path, "grace", self.grace, Nanos::ZERO, HOUR);
-        check.range(path, "counts_after", self.counts_after, Nanos::ZERO, DAY);
-        check.range(path, "quarantine", self.quarantine, Nanos::ZERO, DAY);
+        check.range(path, "grace", self.grace, Nanos::ZERO, Self::MAX_GRACE);
+        check.range(path, "counts_after", self.counts_after, Nanos::ZERO, Self::MAX_COUNTS_AFTER);
+        check.range(path, "quarantine", self.quarantine, Nanos::ZERO, Self::MAX_QUARANTINE);
     }
 }
 
-/// Collects what does not hold.
+/// Collects violations.
 #[derive(Default)]
 pub(super) struct Check {
     violations: Vec<Violation>,
@@ -250,7 +266,7 @@ impl Check {
         }
     }
 
-    /// The same where the bounds come from other fields.
+    /// Like `range`, for bounds that come from other fields.
     pub(super) fn range_among<T: PartialOrd + Display>(
         &mut self,
         path: &str,
@@ -264,7 +280,7 @@ impl Check {
         self.violations[known..].iter_mut().for_each(|violation| violation.is_contradiction = true);
     }
 
-    /// A field contradicts others.
+    /// Records that a field contradicts other fields.
     pub(super) fn fails(&mut self, path: &str, field: &str, problem: impl Into<String>) {
         let violation = Violation::new(at(path, field), problem);
         self.violations.push(Violation { is_contradiction: true, ..violation });

@@ -1,9 +1,10 @@
-//! `/openapi.json` describes the plain routes. Requests come from the descriptors with which they are read, answers from what the
-//! functions that write them make of messages of all kinds.
+//! `/openapi.json` describes the plain routes. Request schemas come from the protobuf descriptors, `bounds.rs` and `rules.rs`.
+//! Response schemas are inferred from the JSON that the server writes for sample messages.
 
 mod answers;
+mod bounds;
+mod comments;
 mod lenient;
-mod manual;
 mod requests;
 mod rules;
 
@@ -11,6 +12,7 @@ use std::sync::OnceLock;
 
 use axum::{extract::State, response::Response};
 use http::StatusCode;
+use prost_reflect::DescriptorPool;
 use serde_json::{Map, Value, json};
 use tollgate_definitions::json as definition;
 use tollgate_presentation::{json as shown, overview::Row, why::explain};
@@ -21,21 +23,21 @@ use self::{
     answers::{answers, schema_of},
     requests::Schemas,
 };
-use super::{SharedState, plain};
+use super::{SharedState, descriptors::API, plain};
 use crate::version::VERSION;
 
-/// One method of one address.
+/// One method on one path.
 struct Route {
-    /// The address, with parameters in braces.
+    /// The path, with parameters in braces.
     path: &'static str,
     method: &'static str,
     /// The gRPC method that it calls.
     calls: &'static str,
-    /// The name of the operation, by which generated clients call it.
+    /// The operation id, which generated clients use as the method name.
     id: &'static str,
-    /// Fields that are in the address, and not in the body.
+    /// The fields that are in the path, not in the body.
     addressed: &'static [&'static str],
-    /// The answers by their status.
+    /// The response schemas by status.
     answers: fn() -> Vec<(u16, Value)>,
 }
 
@@ -187,21 +189,21 @@ const ROUTES: [Route; 15] = [
     },
 ];
 
-/// Answers with the document.
+/// Serves the document.
 pub async fn document(State(state): State<SharedState>) -> Response {
-    // A process has one node, but for tests.
+    // Outside tests, a process has only one node.
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
-    plain::json(StatusCode::OK, DOCUMENT.get_or_init(|| openapi(&state.node.presets)))
+    plain::json(StatusCode::OK, DOCUMENT.get_or_init(|| openapi(&API, &state.node.presets)))
 }
 
-/// The document of a node with these presets.
-pub fn openapi(presets: &Presets) -> Value {
+/// The document for this API, on a node with these presets.
+pub fn openapi(api: &DescriptorPool, presets: &Presets) -> Value {
     let mut paths = Map::new();
     let vendors = presets.iter().map(|preset| preset.vendor.clone());
     let mut schemas = Schemas { by_name: Map::new(), vendors: vendors.collect() };
     for route in &ROUTES {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
-        path[route.method] = operation(route, &mut schemas);
+        path[route.method] = operation(api, route, &mut schemas);
     }
     schemas.by_name.insert("Error".to_owned(), error_schema());
     json!({
@@ -209,15 +211,15 @@ pub fn openapi(presets: &Presets) -> Value {
         "info": {
             "title": "Tollgate",
             "version": VERSION,
-            "description": "Permits to call rate-limited APIs. Ask for one before each call, and call only when it is granted.",
+            "description": "Permits to call rate-limited APIs. Acquire a permit before each call, and make the call only if it is granted.",
         },
         "paths": paths,
         "components": { "schemas": schemas.by_name },
     })
 }
 
-fn operation(route: &Route, schemas: &mut Schemas) -> Value {
-    let request = requests::Request::of(route.calls);
+fn operation(api: &DescriptorPool, route: &Route, schemas: &mut Schemas) -> Value {
+    let request = requests::Request::of(api, route.calls);
     let mut parameters: Vec<Value> =
         route.addressed.iter().map(|name| request.parameter(name, "path", schemas)).collect();
     let mut operation = json!({
@@ -231,7 +233,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     }
     if route.method == "put" {
         let schema = &mut operation["requestBody"]["content"]["application/json"]["schema"]["properties"];
-        // They are not read, so they can be anything.
+        // The server ignores these fields, so any value is valid.
         plain::ADDED
             .iter()
             .for_each(|added| schema[added] = json!({ "description": "Ignored: the server adds it." }));

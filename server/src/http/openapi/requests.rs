@@ -1,39 +1,40 @@
 //! The schema of a request: the fields of the message, with the comments of the `.proto` files.
 
-use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
 
 use super::{
+    bounds::{self, Bounds},
+    comments::comment,
     lenient,
-    manual::{Bounds, bounds, comment, description},
     rules,
 };
 use crate::http::{
-    descriptors::method,
+    descriptors::method_in,
     message::{is_duration, word},
 };
 
 /// The longest time that nodes count, in seconds: 64 bits of nanoseconds.
 const TIME_MAX: f64 = 18_446_744_073.0;
 
-/// The schemas of messages by their names, as far as they are needed.
+/// The schemas of the messages that the routes use, by name.
 pub struct Schemas {
     pub by_name: Map<String, Value>,
-    /// Whose presets the node has.
+    /// The vendors for which the node has a preset.
     pub vendors: Vec<String>,
 }
 
 /// The request of a method.
 pub struct Request {
     method: MethodDescriptor,
-    /// The definition itself, where the method takes a message that holds nothing else.
+    /// The input message, or the resource definition if the input holds nothing else.
     fields: MessageDescriptor,
 }
 
 impl Request {
-    /// That of a method such as `PermitService/AcquirePermit`.
-    pub fn of(name: &str) -> Request {
-        let method = method(&format!("/tollgate.v1.{name}")).expect("a method of the API");
+    /// The request of a method such as `PermitService/AcquirePermit`.
+    pub fn of(api: &DescriptorPool, name: &str) -> Request {
+        let method = method_in(api, &format!("/tollgate.v1.{name}")).expect("a method of the API");
         let input = method.input();
         let definition = input.get_field_by_name("resource").filter(|_| input.fields().len() == 1);
         let fields = match definition.map(|field| field.kind()) {
@@ -48,7 +49,7 @@ impl Request {
         comment(&self.method.parent_service().parent_file(), self.method.path())
     }
 
-    /// A field that stands in the address.
+    /// A path or query parameter.
     pub fn parameter(&self, name: &str, place: &str, schemas: &mut Schemas) -> Value {
         let field = self.fields.get_field_by_name(name).expect("a field of the request");
         let is_in_path = place == "path";
@@ -57,7 +58,7 @@ impl Request {
         json!({ "name": name, "in": place, "required": is_in_path, "schema": schema })
     }
 
-    /// The fields that may stand in the query.
+    /// The query parameters.
     pub fn query(&self, addressed: &[&str], schemas: &mut Schemas) -> Vec<Value> {
         let others = self.fields.fields().filter(|field| !addressed.contains(&field.name()));
         others.map(|field| self.parameter(field.name(), "query", schemas)).collect()
@@ -87,35 +88,34 @@ fn object(of: &MessageDescriptor, left_out: &[&str], schemas: &mut Schemas) -> V
     schema["properties"] = properties.into();
     schema["required"] = required.into();
     schema["additionalProperties"] = false.into();
-    for oneof in of.oneofs().filter(|oneof| comment(&of.parent_file(), oneof.path()).contains("Required.")) {
+    for oneof in of.oneofs().filter(rules::is_required_oneof) {
         schema["anyOf"] = oneof.fields().map(|field| rules::only_given(&field, &oneof)).collect();
     }
     schema
 }
 
 fn any(field: &FieldDescriptor, schemas: &mut Schemas) -> Value {
-    let stated = bounds(field);
-    let (first, second) = (stated.first().copied(), stated.get(1).copied());
+    let (own, items) = (bounds::of(field), bounds::of_items(field));
     let mut schema = match field.kind() {
         Kind::Message(entry) if field.is_map() => json!({
             "type": "object",
             "propertyNames": rules::names(field),
-            "additionalProperties": kind(&entry.map_entry_value_field(), second, schemas),
-            "maxProperties": first.map(|bounds| bounds.most as u64),
+            "additionalProperties": kind(&entry.map_entry_value_field(), items, schemas),
+            "maxProperties": own.map(|bounds| bounds.max as u64),
         }),
         _ if field.is_list() => json!({
             "type": "array",
-            "items": kind(field, second, schemas),
-            "minItems": first.map_or(0, |bounds| bounds.least as u64),
-            "maxItems": first.map(|bounds| bounds.most as u64),
+            "items": kind(field, items, schemas),
+            "minItems": own.map_or(0, |bounds| bounds.min as u64),
+            "maxItems": own.map(|bounds| bounds.max as u64),
         }),
-        _ => kind(field, first, schemas),
+        _ => kind(field, own, schemas),
     };
-    schema["description"] = description(field).into();
+    schema["description"] = comment(&field.parent_file(), field.path()).into();
     without_nulls(schema)
 }
 
-/// Leaves out what is not known.
+/// Removes the keywords whose value is null.
 fn without_nulls(mut schema: Value) -> Value {
     if let Value::Object(schema) = &mut schema {
         schema.retain(|_, known| !known.is_null());
@@ -124,20 +124,20 @@ fn without_nulls(mut schema: Value) -> Value {
 }
 
 fn kind(field: &FieldDescriptor, bounds: Option<Bounds>, schemas: &mut Schemas) -> Value {
-    let least = match bounds.map_or(0.0, |bounds| bounds.least) {
+    let least = match bounds.map_or(0.0, |bounds| bounds.min) {
         _ if rules::is_required(field) && !field.supports_presence() => 1.0,
-        // Where 0 is the same as nothing.
+        // Without presence, 0 means that the field is absent.
         _ if !field.supports_presence() => 0.0,
         stated => stated,
     };
-    let most = |of_kind: f64| bounds.map_or(of_kind, |bounds| bounds.most.min(of_kind));
+    let most = |of_kind: f64| bounds.map_or(of_kind, |bounds| bounds.max.min(of_kind));
     let schema = match field.kind() {
-        // Texts such as `25s` are taken, too. A generated client has one type.
+        // Strings such as `25s` are accepted too, but a generated client needs a single type.
         _ if is_duration(field) => json!({ "type": "number", "minimum": least, "maximum": most(TIME_MAX) }),
         Kind::Message(of) => {
             let name = of.name().to_owned();
             if !schemas.by_name.contains_key(&name) {
-                // First a place holder, for messages that hold their own kind.
+                // A placeholder ends the recursion for messages that contain themselves.
                 schemas.by_name.insert(name.clone(), Value::Null);
                 let schema = object(&of, &[], schemas);
                 schemas.by_name.insert(name.clone(), schema);
@@ -151,10 +151,10 @@ fn kind(field: &FieldDescriptor, bounds: Option<Bounds>, schemas: &mut Schemas) 
             "type": "string",
             "pattern": rules::pattern(field),
             "minLength": u8::from(rules::is_never_empty(field)),
-            "maxLength": bounds.map(|bounds| bounds.most as u64).or_else(|| rules::length_max(field)),
+            "maxLength": bounds.map(|bounds| bounds.max as u64).or_else(|| rules::length_max(field)),
         }),
-        // Also the body of an answer that a tool has read already.
-        Kind::Bytes => json!({ "maxLength": bounds.map(|bounds| bounds.most as u64) }),
+        // No type: a tool may pass a response body that it has already parsed.
+        Kind::Bytes => json!({ "maxLength": bounds.map(|bounds| bounds.max as u64) }),
         Kind::Uint32 => {
             json!({ "type": "integer", "minimum": least as u64, "maximum": most(u32::MAX.into()) as u64 })
         }

@@ -1,13 +1,45 @@
-//! What the schema says of values beside their bounds.
+//! The constraints of the schema other than bounds: required fields, patterns, and rules across fields.
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 use serde_json::{Value, json};
 use tollgate_limiter::{LimitName, ResourceName};
 
-use super::manual::description;
+use super::bounds::path;
 use crate::http::message::is_duration;
 
-/// Parts of lower-case letters, digits and some signs, divided by slashes.
+/// The required fields and oneofs, by path.
+pub const REQUIRED: &[&str] = &[
+    "AcquirePermitRequest.resource",
+    "Alternative.resource",
+    "RenewPermitRequest.permit_id",
+    "ReleasePermitRequest.permit_id",
+    "VendorFeedback.status",
+    "ReportFeedbackRequest.resource",
+    "ReportWorkRequest.resource",
+    "InvalidateResultsRequest.resource",
+    "InvalidateResultsRequest.keys",
+    "EstimateWorkRequest.records",
+    "EstimateWorkRequest.steps",
+    "WorkStep.resource",
+    "Resource.limits",
+    "OperationCost.operation",
+    "OperationCost.cost",
+    "Budget.name",
+    "BudgetShare.limit",
+    "Limit.name",
+    "Limit.kind",
+    "TokenBucket.capacity",
+    "TokenBucket.refill_amount",
+    "TokenBucket.refill_period",
+    "LeakyBucket.amount",
+    "LeakyBucket.period",
+    "FixedWindow.amount",
+    "SlidingWindow.amount",
+    "SlidingWindow.period",
+    "Concurrency.slots",
+];
+
+/// Segments of lower-case letters, digits, `.`, `_` and `-`, separated by slashes.
 const RESOURCE: &str = "^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$";
 const RESOURCE_OR_NOTHING: &str = "^([a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*)?$";
 const LIMIT: &str = "^[a-z0-9][a-z0-9_-]*$";
@@ -15,7 +47,7 @@ const LIMIT_OR_NOTHING: &str = "^([a-z0-9][a-z0-9_-]*)?$";
 const TIME_OF_DAY: &str = "^(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)?$";
 const WITHOUT_CONTROL_CHARACTERS: &str = r"^[^\u0000-\u001f\u007f-\u009f]*$";
 
-/// What a text must look like, if that matters.
+/// The pattern that a string field must match, if any.
 pub fn pattern(field: &FieldDescriptor) -> Option<&'static str> {
     let pattern = match (field.parent_message().name(), field.name()) {
         ("ListResourcesRequest", "prefix") | ("Resource", "description") => return None,
@@ -29,7 +61,7 @@ pub fn pattern(field: &FieldDescriptor) -> Option<&'static str> {
     Some(pattern)
 }
 
-/// How long a text may be where the comment of its field does not say so.
+/// The maximum length of a field that holds the name of a resource or a limit.
 pub fn length_max(field: &FieldDescriptor) -> Option<u64> {
     let max = match pattern(field)? {
         RESOURCE | RESOURCE_OR_NOTHING => ResourceName::MAX_BYTES,
@@ -39,7 +71,7 @@ pub fn length_max(field: &FieldDescriptor) -> Option<u64> {
     Some(max as u64)
 }
 
-/// What counts as absent where the field is.
+/// The values that count as absent for the field.
 fn absent(field: &FieldDescriptor) -> Value {
     match field.kind() {
         Kind::String | Kind::Bytes if field.supports_presence() => json!([null]),
@@ -48,16 +80,16 @@ fn absent(field: &FieldDescriptor) -> Value {
     }
 }
 
-/// The schema of messages that have the field, and not as something that counts as absent.
+/// Matches messages that set the field to a value that does not count as absent.
 fn given(field: &FieldDescriptor) -> Value {
     let is_object = matches!(field.kind(), Kind::Message(_)) && !field.is_list() && !is_duration(field);
-    // The same as for the others, and easier to follow for programs that make examples.
+    // For objects the two forms are equivalent, and example generators handle `type` better.
     let something =
         if is_object { json!({ "type": "object" }) } else { json!({ "not": { "enum": absent(field) } }) };
     json!({ "required": [field.name()], "properties": { field.name(): something } })
 }
 
-/// The same, and none of the others of its kind.
+/// Matches messages that set this field and no other field of its oneof.
 pub fn only_given(field: &FieldDescriptor, of: &OneofDescriptor) -> Value {
     let mut schema = given(field);
     for other in of.fields().filter(|other| other != field) {
@@ -66,41 +98,30 @@ pub fn only_given(field: &FieldDescriptor, of: &OneofDescriptor) -> Value {
     schema
 }
 
-/// Whether a text that is given must not be empty: elsewhere that counts as absent.
+/// Whether an empty string is invalid for the field. In other fields it counts as absent.
 pub fn is_never_empty(field: &FieldDescriptor) -> bool {
     is_required(field) || (field.parent_message().name(), field.name()) == ("InvalidateResultsRequest", "key")
 }
 
-/// What the names in a map must look like, if that matters.
+/// The schema of the keys of a map.
 pub fn names(field: &FieldDescriptor) -> Value {
     match field.name() {
-        "amounts" => json!({ "pattern": LIMIT, "maxLength": 64 }),
+        "amounts" => json!({ "pattern": LIMIT, "maxLength": LimitName::MAX_BYTES }),
         _ => json!({}),
     }
 }
 
-/// Whether a request makes no sense without the field.
+/// Whether a request is invalid without the field.
 pub fn is_required(field: &FieldDescriptor) -> bool {
-    let description = description(field);
-    // The comments are the manual, and this is how they say it.
-    description.contains("Required.")
-        || description.contains("Required;")
-        || matches!(
-            (field.parent_message().name(), field.name()),
-            ("EstimateWorkRequest", "records" | "steps")
-                | ("VendorFeedback", "status")
-                | ("Resource", "limits")
-                | ("Limit" | "Budget", "name")
-                | ("OperationCost", "cost")
-                | ("TokenBucket", "capacity" | "refill_amount" | "refill_period")
-                | ("LeakyBucket" | "SlidingWindow", "amount" | "period")
-                | ("FixedWindow", "amount")
-                | ("Concurrency", "slots")
-                | ("BudgetShare", "limit")
-        )
+    REQUIRED.contains(&path(field).as_str())
 }
 
-/// What holds between the fields of a message.
+/// Whether a request must set one field of the oneof.
+pub fn is_required_oneof(oneof: &OneofDescriptor) -> bool {
+    REQUIRED.contains(&format!("{}.{}", oneof.parent_message().name(), oneof.name()).as_str())
+}
+
+/// The constraints that involve several fields of a message.
 pub fn between_fields(of: &MessageDescriptor) -> Value {
     let given = |name: &str| of.get_field_by_name(name).map_or(json!({}), |field| given(&field));
     let not_both = |one: &str, other: &str| json!({ "not": { "allOf": [given(one), given(other)] } });
@@ -110,7 +131,7 @@ pub fn between_fields(of: &MessageDescriptor) -> Value {
         "ReportFeedbackRequest" => {
             json!({ "anyOf": [given("outcome"), given("feedback")] })
         }
-        // A result is that of a call that was answered.
+        // Only a call that the vendor answered can have a result.
         "ReleasePermitRequest" => json!({
             "anyOf": [
                 { "not": { "anyOf": [given("result"), given("result_ttl")] } },

@@ -4,6 +4,7 @@ mod connect;
 mod dashboard;
 mod grpc;
 mod openapi;
+mod openapi_bounds;
 mod plain;
 mod stream;
 

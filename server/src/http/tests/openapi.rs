@@ -12,7 +12,7 @@ use crate::http::{
 #[tokio::test]
 async fn everything_described_is_served() {
     let site = Site::from(Rig::leading(by_cost).await);
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.len() >= 9);
     for (path, methods) in paths {
@@ -28,7 +28,7 @@ async fn everything_described_is_served() {
 
 #[tokio::test]
 async fn fields_have_the_comments_of_the_api() {
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let body =
         &document["paths"]["/v1/permits"]["post"]["requestBody"]["content"]["application/json"]["schema"];
     assert_eq!(body["required"], serde_json::json!(["resource"]));
@@ -57,7 +57,7 @@ async fn an_address_that_can_only_be_read_says_so() {
 
 #[test]
 fn rules_of_values_are_stated() {
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let permit =
         &document["paths"]["/v1/permits"]["post"]["requestBody"]["content"]["application/json"]["schema"];
     let stated = |field: &str, rule: &str| permit["properties"][field][rule].clone();
@@ -77,7 +77,7 @@ fn rules_of_values_are_stated() {
 /// Forms send null or an empty text for what was left out, and a program that checks requests by the description must let them.
 #[test]
 fn what_is_described_as_absent_is_read_so() {
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let mut tried = 0;
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         let Some(message) = API.get_message_by_name(&format!("tollgate.v1.{name}")) else { continue };
@@ -100,7 +100,7 @@ fn what_is_described_as_absent_is_read_so() {
 
 #[test]
 fn answers_may_lack_what_messages_lack() {
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let plan =
         &document["paths"]["/v1/plan"]["post"]["responses"]["200"]["content"]["application/json"]["schema"];
     let step = &plan["properties"]["steps"]["items"]["properties"];
@@ -109,7 +109,7 @@ fn answers_may_lack_what_messages_lack() {
 
 #[test]
 fn a_denial_may_name_the_calls_that_are_held() {
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let refused =
         &document["paths"]["/v1/permits"]["post"]["responses"]["429"]["content"]["application/json"];
     let calls = &refused["schema"]["anyOf"][0]["properties"]["calls"];
@@ -119,7 +119,7 @@ fn a_denial_may_name_the_calls_that_are_held() {
 
 #[test]
 fn what_may_be_empty_is_stated_so() {
-    let document = openapi(Presets::embedded());
+    let document = openapi(&API, Presets::embedded());
     let parameters = document["paths"]
         .as_object()
         .unwrap()

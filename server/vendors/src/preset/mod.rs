@@ -88,7 +88,7 @@ pub struct Preset {
 }
 
 /// Bodies of errors are short; larger ones are not parsed.
-const BODY_BYTES_MAX: usize = 8 << 10;
+pub const BODY_BYTES_MAX: usize = 8 << 10;
 
 impl Preset {
     /// Whether it has signs with an error code, but no `code_at` to find that code in a body: such signs match only if the

@@ -1,0 +1,104 @@
+//! The bounds in `/openapi.json` are those of the server, whatever the comments of the `.proto` files say.
+
+use prost_reflect::DescriptorPool;
+use serde_json::json;
+use tollgate_vendors::preset::Presets;
+
+use super::*;
+use crate::http::{descriptors::API, openapi::openapi};
+
+#[test]
+fn comments_change_nothing_but_descriptions() {
+    let original = openapi(&API, Presets::embedded());
+    for comment in [None, Some("Required. 2 to 3, of at most 4 bytes each.")] {
+        let mut files: Vec<_> = API.file_descriptor_protos().cloned().collect();
+        let sources = files.iter_mut().filter_map(|file| file.source_code_info.as_mut());
+        for location in sources.flat_map(|source| &mut source.location) {
+            location.leading_comments = comment.map(str::to_owned);
+        }
+        let mut api = DescriptorPool::new();
+        api.add_file_descriptor_protos(files).unwrap();
+        let reworded = openapi(&api, Presets::embedded());
+        assert_eq!(reworded["paths"]["/v1/permits"]["post"]["description"], comment.unwrap_or_default());
+        assert!(without_descriptions(&reworded) == without_descriptions(&original), "{comment:?}");
+    }
+}
+
+/// Keeps the schema of `Resource.description`, which is an object.
+fn without_descriptions(value: &Value) -> Value {
+    match value {
+        Value::Object(object) => object
+            .iter()
+            .filter(|(key, value)| *key != "description" || !value.is_string())
+            .map(|(key, value)| (key.clone(), without_descriptions(value)))
+            .collect(),
+        Value::Array(items) => items.iter().map(without_descriptions).collect(),
+        other => other.clone(),
+    }
+}
+
+#[test]
+fn a_vendor_body_may_have_8_kib() {
+    let document = openapi(&API, Presets::embedded());
+    assert_eq!(document["components"]["schemas"]["VendorFeedback"]["properties"]["body"]["maxLength"], 8192);
+}
+
+/// Covers the bounds that `grpc/convert` checks, which `openapi/bounds.rs` states as numbers.
+#[tokio::test]
+async fn the_server_accepts_the_stated_maximum_and_no_more() {
+    let site = Site::from(Rig::leading(by_cost).await);
+    let document = openapi(&API, Presets::embedded());
+    let body = |path: &str, field: &str| {
+        let content = &document["paths"][path]["post"]["requestBody"]["content"];
+        content["application/json"]["schema"]["properties"][field].clone()
+    };
+    for (path, field) in [
+        ("/v1/permits", "amounts"),
+        ("/v1/permits", "max_wait"),
+        ("/v1/work", "dead_letters"),
+        ("/v1/plan", "records"),
+        ("/v1/plan", "subjects"),
+        ("/v1/plan", "steps"),
+    ] {
+        for (value, is_refused) in at_and_above_maximum(&body(path, field)) {
+            let mut request = match path {
+                "/v1/plan" => json!({ "records": 1, "steps": [{ "resource": "a" }] }),
+                _ => json!({ "resource": "a" }),
+            };
+            request[field] = value;
+            let (_, _, answer) = post(&site, path, &request.to_string()).await;
+            assert_eq!(answer["error"]["fields"][0]["field"] == field, is_refused, "{request}: {answer}");
+        }
+    }
+    for field in ["calls_per_record", "records_per_call", "call_duration"] {
+        let schema = &document["components"]["schemas"]["WorkStep"]["properties"][field];
+        for (value, is_refused) in at_and_above_maximum(schema) {
+            let request = json!({ "records": 1, "steps": [{ "resource": "a", field: value }] });
+            let (_, _, answer) = post(&site, "/v1/plan", &request.to_string()).await;
+            let named = &answer["error"]["fields"][0]["field"];
+            assert_eq!(*named == format!("steps[0].{field}"), is_refused, "{request}: {answer}");
+        }
+    }
+    for (path, field) in [("/v1/resources", "page_size"), ("/v1/resources/{name}/usage", "max_scope_values")] {
+        let parameters = document["paths"][path]["get"]["parameters"].as_array().unwrap();
+        let parameter = parameters.iter().find(|parameter| parameter["name"] == field).unwrap();
+        for (value, is_refused) in at_and_above_maximum(&parameter["schema"]) {
+            let url = format!("{}?{field}={value}", path.replace("{name}", "a"));
+            let (_, _, answer) = ask(&site, Method::GET, &url, &[], "").await;
+            assert_eq!(answer["error"]["fields"][0]["field"] == field, is_refused, "{url}: {answer}");
+        }
+    }
+}
+
+/// The largest value that the schema allows and the next one, each with whether the server must refuse it.
+fn at_and_above_maximum(schema: &Value) -> [(Value, bool); 2] {
+    [false, true].map(|is_above| {
+        let size = |keyword: &str| schema[keyword].as_f64().map(|max| max as u64 + u64::from(is_above));
+        let value = match (size("maxProperties"), size("maxItems")) {
+            (Some(entries), _) => (0..entries).map(|index| (format!("d{index}"), json!(1))).collect(),
+            (_, Some(steps)) => (0..steps).map(|_| json!({ "resource": "a" })).collect(),
+            _ => size("maximum").unwrap().into(),
+        };
+        (value, is_above)
+    })
+}
