@@ -16,7 +16,7 @@ use tonic_types::{ErrorDetails, FieldViolation, QuotaViolation, StatusExt};
 /// The domain of every `ErrorInfo`.
 pub const DOMAIN: &str = "tollgate";
 
-/// In the metadata of an `ErrorInfo`: each value may be right by itself, but not with this: the other `fields`, or the `resource` as it is.
+/// In the metadata of an `ErrorInfo`: each value is valid alone, but conflicts with the other `fields` or with the `resource`.
 pub const CONFLICTS_WITH: &str = "conflicts_with";
 
 const RESOURCE_NOT_FOUND: &str = "RESOURCE_NOT_FOUND";
@@ -44,15 +44,15 @@ enum Detail {
     None,
     /// The fields that are wrong.
     Fields(Vec<Violation>),
-    /// The field that does not go with the resource as it is.
+    /// The field that conflicts with the resource's current definition.
     Unfit(Violation),
     /// When to retry.
     RetryAfter(Nanos),
-    /// The subject of which there is too much.
+    /// The subject of the exceeded quota.
     Quota(String),
     /// The queue that is full, and when to retry.
     Queue(String, Nanos),
-    /// The name of which there is no resource, if it is not the one that the call is about.
+    /// The missing resource, if it is not the one that the call names.
     Missing(String),
 }
 
@@ -73,7 +73,7 @@ impl Failure {
         self
     }
 
-    /// The name of which there is no resource, if that is why a call about the resource `named` fails.
+    /// The name of the missing resource, if that is why a call about the resource `named` failed.
     pub fn missing_resource<'a>(&'a self, named: &'a str) -> Option<&'a str> {
         match &self.detail {
             Detail::Missing(other) => Some(other),
@@ -90,7 +90,7 @@ impl Failure {
     /// A reply of a kind that does not belong to the call: a node of another version, or a fault in this one.
     pub fn mismatch(reply: &impl fmt::Debug) -> Failure {
         tracing::error!(?reply, "a reply does not belong to its call");
-        Failure::new(Code::Internal, "INTERNAL", "the cluster gave a reply that does not belong to the call")
+        Failure::new(Code::Internal, "INTERNAL", "the cluster's reply does not match the call")
     }
 
     /// The gRPC status of an RPC that fails.
@@ -145,36 +145,36 @@ impl Failure {
     /// Too many calls of one connection or stream wait in the queue; more would keep its other calls out.
     pub fn too_many_wait(place: &str, max: usize) -> Failure {
         let problem = format_args!(
-            "{max} requests of this {place} wait, which is the most: wait for some of them, or open another {place}"
+            "this {place} already has the maximum of {max} waiting requests: wait for some to finish, or open another {place}"
         );
         Failure::new(Code::ResourceExhausted, "OVERLOADED", problem)
             .with(Detail::RetryAfter(OVERLOADED_RETRY_AFTER))
     }
 
-    /// Who calls has so many connections to this node that others would find none.
+    /// The caller has so many connections to this node that it could lock out other callers.
     pub fn too_many_connections() -> Failure {
-        let problem = "the bearer of this token has as many connections to this node as are left for others: share them, or ask another \
+        let problem = "this token already uses as many connections as this node has left for other tokens: reuse connections, or use another \
                        node";
         Failure::new(Code::ResourceExhausted, "OVERLOADED", problem)
             .with(Detail::RetryAfter(OVERLOADED_RETRY_AFTER))
     }
 
-    /// Others of the same message have permits that would go stale while this request waits.
+    /// Other requests of the batch have permits that would go stale while this request waits.
     pub fn others_were_granted() -> Failure {
-        let problem =
-            "others of this message were granted, and cannot wait for this one: ask again, with waited_for";
+        let problem = "other requests in this batch were granted and cannot wait for this one: send it again with waited_for";
         Failure::new(Code::ResourceExhausted, "OVERLOADED", problem)
             .with(Detail::RetryAfter(OVERLOADED_RETRY_AFTER))
     }
 
-    /// Nobody knows who calls.
+    /// The caller has no valid token or certificate.
     pub fn unauthenticated(problem: &str) -> Failure {
         Failure::new(Code::Unauthenticated, UNAUTHENTICATED, problem)
     }
 
     /// The maximum number of large responses wait for their clients to read them.
     pub fn too_many_answers(max: usize) -> Failure {
-        let problem = format_args!("{max} answers of this kind wait for their clients to read them");
+        let problem =
+            format_args!("{max} large responses are waiting for clients to read them: try again shortly");
         Failure::new(Code::ResourceExhausted, "OVERLOADED", problem)
             .with(Detail::RetryAfter(OVERLOADED_RETRY_AFTER))
     }

@@ -16,26 +16,26 @@ use super::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = run::HELP)]
 pub struct Args {
-    /// The resource that is about to be called, such as salesforce/acme.
+    /// The resource that you are about to call, such as salesforce/acme.
     resource: String,
 
-    /// What is about to be done, such as search: selects the limits that apply.
+    /// The operation to perform, such as search. It selects the limits that apply.
     #[arg(long, value_name = "NAME")]
     operation: Option<String>,
 
-    /// How much the call weighs on limits without a dimension [default: what the operation costs].
+    /// The cost of the call on limits without a dimension [default: the operation's cost].
     #[arg(long, allow_negative_numbers = true)]
     cost: Option<u64>,
 
-    /// How much it weighs in a dimension, such as input_tokens=1200. Repeat it for others.
+    /// How much the call uses of a dimension, such as input_tokens=1200. Repeat for each dimension.
     #[arg(long = "amount", value_name = "DIMENSION=NUMBER", value_parser = parse_amount)]
     amounts: Vec<(String, u64)>,
 
-    /// Who asks, such as crm-sync.
+    /// The workflow or service that makes the call, such as crm-sync.
     #[arg(long, value_name = "NAME")]
     consumer: Option<String>,
 
-    /// On whose behalf, such as jane@acme.example.
+    /// The end user on whose behalf you call, such as jane@acme.example.
     #[arg(long, value_name = "NAME")]
     subject: Option<String>,
 
@@ -43,27 +43,27 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     key: Option<String>,
 
-    /// How urgent it is beside others that wait.
+    /// The priority of the request in the queue [default: medium].
     #[arg(long, value_enum)]
     priority: Option<Urgency>,
 
-    /// How long a slot is held unless renewed or released [default: the resource's].
+    /// How long the permit holds a slot unless you renew or release it [default: the limit's lease_default].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     lease: Option<Duration>,
 
-    /// Wait for its turn for up to this long [default: not at all]. At most 1h.
+    /// How long to wait for a permit, at most 1h [default: do not wait].
     #[arg(long, alias = "wait", value_name = "DURATION", value_parser = duration::parse, default_value = "0s", hide_default_value = true)]
     max_wait: Duration,
 
-    /// Another resource that would do as well, if the first has no room. Repeat it for others, in the order of preference.
+    /// A fallback resource to use if the first has no room. Repeat for more, in order of preference.
     #[arg(long = "or", value_name = "RESOURCE[:OPERATION]", value_parser = parse_alternative)]
     others: Vec<Alternative>,
 
-    /// Makes a repetition safe: the same id and request return the same permit for 10 minutes [default: a new one].
+    /// An idempotency key: for 10 minutes, the same id and request return the same permit [default: a new id].
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
 
-    /// Run this command only with a permit; renew its lease meanwhile, release it afterwards.
+    /// A command to run once the permit is granted. Tollgate renews the lease while it runs, and then releases the permit.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -113,7 +113,7 @@ impl Args {
             Some(operation) => format!("operation \"{operation}\""),
             None => "a call that names no operation".to_owned(),
         };
-        Some(format!("no limit applies to {call}: it counts nowhere"))
+        Some(format!("no limit applies to {call}, so it is not counted"))
     }
 
     fn request(&self, client: &Client) -> Acquire {
@@ -155,7 +155,7 @@ impl Args {
 /// Reads `hubspot/acme` or `hubspot/acme:search`.
 fn parse_alternative(text: &str) -> Result<Alternative, String> {
     match text.split_once(':') {
-        Some((_, "")) => Err("give an operation after the colon, or leave the colon out".to_owned()),
+        Some((_, "")) => Err("add an operation after the colon, or remove the colon".to_owned()),
         Some((resource, operation)) => Ok(Alternative::new(resource).operation(operation)),
         None => Ok(Alternative::new(text)),
     }
@@ -163,7 +163,7 @@ fn parse_alternative(text: &str) -> Result<Alternative, String> {
 
 /// Reads `input_tokens=1200`.
 pub fn parse_amount(text: &str) -> Result<(String, u64), String> {
-    let (dimension, amount) = text.split_once('=').ok_or("give it as DIMENSION=NUMBER")?;
+    let (dimension, amount) = text.split_once('=').ok_or("expected DIMENSION=NUMBER")?;
     let amount = amount.parse().map_err(|_| format!("`{amount}` is not a whole number"))?;
     Ok((dimension.to_owned(), amount))
 }

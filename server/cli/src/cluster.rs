@@ -12,36 +12,37 @@ use super::{Failure, Output, duration, output::wire_seconds, table::table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Shows the members, and who leads.
+    /// Shows the members and the leader.
     Status,
-    /// Adds a node, with --join and an empty data directory. Start it first; it waits. It votes once it has caught up.
+    /// Adds a node. Start the node first, with --join and an empty data directory. It becomes a voter once it has caught up.
     Add(AddArgs),
-    /// Removes a node, dead or alive, for ever: its id is never used again. Refused while the voters that answer would be no quorum without it.
+    /// Removes a node permanently, whether or not it is running. You cannot reuse its id. Fails if the remaining reachable voters
+    /// would not form a quorum.
     Remove {
-        /// Its id.
+        /// The node's id.
         id: u64,
     },
-    /// Hands leadership to another voter.
+    /// Transfers leadership to another voter.
     Transfer {
-        /// To whom [default: the voter that is furthest along].
+        /// The id of the new leader [default: the voter with the most up-to-date log].
         #[arg(default_value_t = 0, hide_default_value = true)]
         to: u64,
     },
-    /// Changes the addresses of a member that others cannot reach any more at the old ones. State all that it has.
+    /// Changes the addresses of a member that has moved. Pass all its addresses, including the unchanged ones.
     Update(AddArgs),
 }
 
 #[derive(Debug, clap::Args)]
 pub struct AddArgs {
-    /// Its id. That of a new node is 1 or more, and was never used before in this cluster.
+    /// The node's id. A new node needs an id of 1 or more that this cluster has never used.
     id: u64,
-    /// Where the other nodes reach it.
+    /// The node's address for other nodes.
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
-    /// Where clients reach it.
+    /// The node's address for clients.
     #[arg(long, value_name = "HOST:PORT")]
     client: String,
-    /// Where it serves metrics and health.
+    /// The node's address for metrics and health checks.
     #[arg(long, value_name = "HOST:PORT", default_value = "", hide_default_value = true)]
     http: String,
 }

@@ -82,20 +82,18 @@ impl From<Error> for Failure {
                 (Code::Unavailable, Some("Nothing was changed. Try again, with fewer calls at once."))
             }
             Error::QueueFull { .. } => {
-                (Code::Unavailable, Some("Nothing was changed. Try again when fewer wait for it."))
+                (Code::Unavailable, Some("Nothing was changed. Try again when fewer requests are waiting."))
             }
             Error::Unavailable { reason, message } => (Code::Unavailable, Some(unavailable(reason, message))),
             Error::OutcomeUnknown { request_id: Some(_), .. } => {
                 (Code::Unavailable, Some("It may have taken effect: try again with --request-id, as above."))
             }
             Error::OutcomeUnknown { .. } => {
-                (Code::Unavailable, Some("It may have taken effect: look before you try again."))
+                (Code::Unavailable, Some("It may have taken effect: check before you try again."))
             }
             Error::Other(status) if status.code() == tonic::Code::Unauthenticated => (
                 Code::Error,
-                Some(
-                    "Set TOLLGATE_TOKEN, or name the token's file in TOLLGATE_TOKEN_FILE or by --token-file.",
-                ),
+                Some("Set TOLLGATE_TOKEN, or pass a token file with TOLLGATE_TOKEN_FILE or --token-file."),
             ),
             _ => (Code::Error, None),
         };
@@ -106,21 +104,23 @@ impl From<Error> for Failure {
 fn unavailable(reason: &str, message: &str) -> &'static str {
     match reason {
         "" if message.contains("invalid peer certificate: UnknownIssuer") => {
-            "Nothing was changed. Name the file with the authority of the nodes' certificates in TOLLGATE_CA, or by --ca."
+            "Nothing was changed. Pass the CA certificate of the nodes with TOLLGATE_CA or --ca."
         }
         "NO_LEADER" => "Nothing was changed. `tollgate cluster status` shows which nodes can be reached.",
         "OUTCOME_UNKNOWN" => "Give it more time: --timeout 1m.",
         "STORAGE_FULL" => {
-            "Nothing was changed. Make room on the leader's disk; `tollgate cluster status` shows who leads."
+            "Nothing was changed. Free space on the leader's disk; `tollgate cluster status` shows the leader."
         }
-        _ => "Nothing was changed. Does the cluster run, and is --nodes (TOLLGATE_NODES) right?",
+        _ => {
+            "Nothing was changed. Check that the cluster is running, and that --nodes (TOLLGATE_NODES) is correct."
+        }
     }
 }
 
 fn not_found(reason: &str) -> Option<&'static str> {
     match reason {
-        "RESOURCE_NOT_FOUND" => Some("`tollgate resource list` shows those that exist."),
-        "TOKEN_NOT_FOUND" => Some("`tollgate token list` shows those that exist."),
+        "RESOURCE_NOT_FOUND" => Some("`tollgate resource list` shows all resources."),
+        "TOKEN_NOT_FOUND" => Some("`tollgate token list` shows all tokens."),
         "MEMBER_NOT_FOUND" => Some("`tollgate cluster status` shows the members."),
         _ => None,
     }
@@ -128,9 +128,13 @@ fn not_found(reason: &str) -> Option<&'static str> {
 
 fn conflict(reason: &str) -> Option<&'static str> {
     match reason {
-        "STALE_GENERATION" => Some("Somebody else changed it meanwhile: read it again, then decide."),
-        "REQUEST_ID_REUSED" => Some("Use another --request-id for another request."),
-        "QUORUM_LOST" => Some("Nothing was changed. `tollgate cluster status` shows who can be reached."),
+        "STALE_GENERATION" => {
+            Some("The resource has changed since you read it. Read it again before you retry.")
+        }
+        "REQUEST_ID_REUSED" => Some("Use a new --request-id for each different request."),
+        "QUORUM_LOST" => {
+            Some("Nothing was changed. `tollgate cluster status` shows which nodes can be reached.")
+        }
         "CHANGE_IN_PROGRESS" => Some("`tollgate cluster status` shows when the other change is done."),
         _ => None,
     }

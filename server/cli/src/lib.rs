@@ -38,44 +38,44 @@ pub use self::{
     table::table,
 };
 
-/// What can be asked.
+/// The subcommands that act as a client.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Asks for a permit; with `-- COMMAND`, runs it only with a permit, and releases that afterwards.
+    /// Requests a permit. With `-- COMMAND`, runs the command under the permit and then releases it.
     Acquire(Box<ClientArgs<acquire::Args>>),
-    /// Ends a permit: its slots are free at once.
+    /// Releases a permit and frees its slots immediately.
     Release(ClientArgs<release::Args>),
     /// Extends the lease of a permit.
     Renew(ClientArgs<renew::Args>),
-    /// Tells what became of work, for monitoring: tasks that failed for good, and records in batches.
+    /// Reports permanently failed tasks and the results of batches, for monitoring.
     Report(ClientArgs<report::Args>),
-    /// Tells how long some work would take, and which limit holds it up.
+    /// Estimates how long work would take, and which limit is the bottleneck.
     Plan(ClientArgs<plan::Args>),
-    /// Shows what is known about vendors' limits; a resource begins with it by `preset = "hubspot:professional"`.
+    /// Shows the built-in vendor limits, which a resource can use with `preset = "hubspot:professional"`.
     Preset(preset::Args),
     /// Shows and changes the protected resources and their limits.
     Resource(ClientCommand<resource::Command>),
-    /// Drops results that calls left for others who want the same.
+    /// Drops the stored results of coalesced calls.
     Results(ClientCommand<results::Command>),
-    /// Shows live which resources are near a limit, who waits, and what fails.
+    /// Shows a live view of usage, waiting requests and failures by resource.
     Top(ClientArgs<top::Args>),
-    /// Shows what was called in the last hour, day or week, by resource and consumer, and what failed.
+    /// Shows the calls and failures of the last hour, day or week, by resource and consumer.
     History(ClientArgs<history::Args>),
-    /// Shows and changes the cluster.
+    /// Shows and changes the members of the cluster.
     Cluster(ClientCommand<cluster::Command>),
-    /// Says who may do what: creates, shows and revokes tokens.
+    /// Creates, lists and revokes access tokens.
     Token(ClientCommand<token::Command>),
     #[cfg(feature = "tools")]
-    /// Measures how fast a cluster is, under a load that is made here.
+    /// Generates load and measures a cluster's throughput and latency.
     #[command(after_help = bench::HELP)]
     Bench(Box<ClientArgs<bench::Args>>),
     #[cfg(feature = "tools")]
-    /// What `bench --floor` compares with.
+    /// Runs the baseline server for `bench --floor`.
     #[command(name = bench::FLOOR, hide = true)]
     BenchFloor,
 }
 
-/// Arguments of a subcommand that asks a cluster.
+/// The arguments of a subcommand that calls a cluster.
 #[derive(Debug, Args)]
 pub struct ClientArgs<T: Args> {
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub struct ClientArgs<T: Args> {
     remote: Remote,
 }
 
-/// Subcommands that ask a cluster.
+/// Subcommands that call a cluster.
 #[derive(Debug, Args)]
 pub struct ClientCommand<T: Subcommand> {
     #[command(subcommand)]

@@ -7,13 +7,13 @@ pub use tollgate_definitions::json::{seconds, wire_seconds};
 
 use super::Failure;
 
-/// The form of an answer.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Human,
-    /// One JSON document. Its field names are stable; durations are in seconds, with fractions.
+    /// One JSON document with stable field names. Durations are in fractional seconds.
     Json,
 }
 

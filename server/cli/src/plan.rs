@@ -22,23 +22,23 @@ use super::{
 #[derive(Debug, clap::Args)]
 #[command(after_help = step::HELP)]
 pub struct Args {
-    /// How many records there are.
+    /// The number of records to process.
     #[arg(long, value_name = "NUMBER")]
     records: u64,
 
-    /// What is called for each of them, such as hubspot/acme:search. Repeat it for other calls; they go on side by side.
+    /// A call to make for each record, such as hubspot/acme:search. Repeat for more calls; the steps run concurrently.
     #[arg(long = "step", value_name = "RESOURCE[:OPERATION][,SETTING=VALUE]…", required = true, value_parser = step::parse)]
     steps: Vec<Step>,
 
-    /// Who does it, such as crm-sync: selects budgets.
+    /// The consumer that does the work, such as crm-sync. It selects the budgets.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     consumer: String,
 
-    /// How many users, mailboxes or bases the records belong to, where limits count each of them by itself (`scope = "subject"`).
+    /// How many users, mailboxes or bases the records belong to, for limits with `scope = "subject"`.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     subjects: u64,
 
-    /// How urgent it is: what waits with the same or a higher priority goes first.
+    /// The priority of the work. Waiting requests with the same or a higher priority go first [default: medium].
     #[arg(long, value_enum)]
     priority: Option<Urgency>,
 }

@@ -19,7 +19,7 @@ pub struct Args {
     #[command(subcommand)]
     command: Command,
 
-    /// The form of the answer.
+    /// The output format.
     #[arg(long, global = true, value_name = "FORM", value_enum, default_value_t)]
     output: Output,
 }
@@ -31,37 +31,36 @@ enum Command {
         #[command(flatten)]
         own: OwnPresets,
     },
-    /// Shows what a preset stands for: the resource, the operations and what the vendor's answers mean.
+    /// Shows a preset: its resource, its operations and how it interprets the vendor's responses.
     Show {
-        /// Its name, such as hubspot:professional; without a plan, the lowest that is paid for.
+        /// The preset, such as hubspot:professional. Without a plan, shows the lowest paid plan.
         name: String,
-        /// The vendor's whole file as it is, to begin one of one's own with.
+        /// Print the vendor's whole preset file, as a starting point for your own.
         #[arg(long)]
         toml: bool,
         #[command(flatten)]
         own: OwnPresets,
     },
-    /// Tells what an answer of a vendor says about its limits, to try a preset on a real one.
+    /// Shows what a preset reads from a vendor response. Use it to test a preset on a real response.
     Read(reading::Args),
-    /// Checks a file of one's own, without using it.
+    /// Validates your own preset file without using it.
     Check {
-        /// The file (TOML), in the form of those in server/vendors/presets.
+        /// The preset file (TOML), in the format of the files in server/vendors/presets.
         file: PathBuf,
     },
 }
 
-/// Presets of one's own.
+/// The user's own presets.
 #[derive(Debug, clap::Args)]
 pub struct OwnPresets {
-    /// A file with a preset of one's own, or a directory of them; it takes the place of the one that this program has of that
-    /// vendor. Can be repeated.
+    /// Your own preset file, or a directory of them. It replaces the built-in preset of the same vendor. Can be repeated.
     #[arg(long = "preset-file", value_name = "PATH")]
     files: Vec<PathBuf>,
 }
 
 /// No mistake where bodies are not JSON, or have no field with a code; else such a `limited` never applies.
 const NO_CODE_AT: &str = "
-  without `code_at` no code is read from bodies: `limited` with a `code` applies only where clients name it \
+  without `code_at`, the preset reads no error code from bodies: `limited` with a `code` applies only if clients send the code \
                           (`error_code`)";
 
 pub fn run(args: Args) -> Result<ExitCode, Failure> {
@@ -101,7 +100,7 @@ pub fn run(args: Args) -> Result<ExitCode, Failure> {
 fn select<'p>(presets: &'p Presets, name: &str) -> Result<(&'p Preset, &'p Plan), Failure> {
     presets.select(name).map_err(|problem| {
         Failure::with(Code::NotFound, format!("preset {problem}"))
-            .advise("`tollgate preset list` shows them; for one of your own add --preset-file FILE.")
+            .advise("`tollgate preset list` shows all presets; to use your own, add --preset-file FILE.")
     })
 }
 

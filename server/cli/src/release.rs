@@ -12,15 +12,15 @@ pub struct Args {
     /// The permit's id, as `acquire` printed it.
     permit_id: String,
 
-    /// How the vendor call ended. `not-sent` gives back all that the permit debited: say it only when it is certain.
+    /// How the vendor call ended. `not-sent` refunds everything that the permit debited, so use it only if you are certain.
     #[arg(long, value_enum, default_value_t)]
     outcome: Ended,
 
-    /// What the call truly cost, if it differs from what was acquired.
+    /// The actual cost of the call, if it differs from the acquired cost.
     #[arg(long)]
     cost: Option<u64>,
 
-    /// What the call truly weighed in a dimension, such as output_tokens=842. Repeat it for others.
+    /// The actual use of a dimension, such as output_tokens=842. Repeat for each dimension.
     #[arg(long = "amount", value_name = "DIMENSION=NUMBER", value_parser = parse_amount)]
     amounts: Vec<(String, u64)>,
 }
@@ -28,20 +28,20 @@ pub struct Args {
 /// How a vendor call ended.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
 enum Ended {
-    /// The vendor served it.
+    /// The vendor served the call.
     #[default]
     Ok,
-    /// The vendor refused it for its own limits (429).
+    /// The vendor refused the call because of its limits (429).
     Throttled,
-    /// The vendor refused it as wrong (other 4xx).
+    /// The vendor rejected the call as invalid (other 4xx).
     ClientError,
     /// The vendor failed (5xx).
     ServerError,
-    /// The vendor did not answer, or not in time.
+    /// The vendor did not respond in time.
     Timeout,
-    /// It never left.
+    /// You did not send the call.
     NotSent,
-    /// Nobody knows: it may have arrived.
+    /// You do not know whether the call reached the vendor.
     Unknown,
 }
 

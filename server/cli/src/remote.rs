@@ -10,24 +10,24 @@ use tollgate_client::{Client, NODES_DEFAULT, NODES_VARIABLE};
 
 use super::{Failure, Output, duration, failure::Code, warnings};
 
-/// What every subcommand that asks a cluster takes.
+/// The options of every subcommand that calls a cluster.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Asking a cluster")]
+#[command(next_help_heading = "Cluster options")]
 pub struct Remote {
-    /// The nodes to ask: some are enough, the others are found.
+    /// The nodes to connect to. You do not need to list all of them: Tollgate discovers the rest.
     #[arg(long, global = true, env = NODES_VARIABLE, value_delimiter = ',', value_name = "[https://]HOST:PORT,…",
           default_values_t = NODES_DEFAULT.map(str::to_owned))]
     nodes: Vec<String>,
 
-    /// A file with the token that says who asks [default: TOLLGATE_TOKEN, or the file that TOLLGATE_TOKEN_FILE names].
+    /// A file with your access token [default: TOLLGATE_TOKEN, or the file in TOLLGATE_TOKEN_FILE].
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
-    /// A file (PEM) with the authorities of the nodes' certificates [default: TOLLGATE_CA, or those of the system].
+    /// A file (PEM) with the CA certificates that verify the nodes [default: TOLLGATE_CA, or the system's].
     #[arg(long, global = true, value_name = "FILE")]
     ca: Option<PathBuf>,
 
-    /// A certificate (PEM) to show to the nodes.
+    /// A client certificate (PEM) to present to the nodes.
     #[arg(
         long,
         global = true,
@@ -37,7 +37,7 @@ pub struct Remote {
     )]
     client_certificate: Option<PathBuf>,
 
-    /// Its private key (PEM).
+    /// The private key (PEM) of the client certificate.
     #[arg(
         long,
         global = true,
@@ -51,7 +51,7 @@ pub struct Remote {
     #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = patience)]
     pub timeout: Duration,
 
-    /// The form of the answer.
+    /// The output format.
     #[arg(long, global = true, value_name = "FORM", value_enum, default_value_t)]
     pub output: Output,
 }
@@ -59,7 +59,7 @@ pub struct Remote {
 /// A duration in which something can happen.
 fn patience(text: &str) -> Result<Duration, String> {
     match duration::parse(text)? {
-        Duration::ZERO => Err("must be longer than 0s: nothing can be answered in no time".to_owned()),
+        Duration::ZERO => Err("must be longer than 0s".to_owned()),
         timeout => Ok(timeout),
     }
 }

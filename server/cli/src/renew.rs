@@ -12,7 +12,7 @@ pub struct Args {
     /// The permit's id, as `acquire` printed it.
     permit_id: String,
 
-    /// The new lease, from now; never shortens what is left [default: the resource's].
+    /// The new lease, starting now. It never shortens the current lease [default: the limit's lease_default].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     lease: Option<Duration>,
 }

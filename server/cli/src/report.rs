@@ -16,13 +16,13 @@ use super::{Failure, Output};
 pub struct Args {
     /// The resource that the work was for, such as hubspot/acme.
     resource: String,
-    /// Tasks that failed for good: nobody tries them again unless a person sees to it.
+    /// Tasks that failed permanently and will not be retried without manual action.
     #[arg(long, value_name = "TASKS", default_value_t = 0)]
     dead_letters: u64,
-    /// Records that were sent many with one call, and that the vendor took.
+    /// Records sent in batches that the vendor accepted.
     #[arg(long, value_name = "RECORDS", default_value_t = 0)]
     batch_done: u64,
-    /// Records that were sent many with one call, and failed.
+    /// Records sent in batches that failed.
     #[arg(long, value_name = "RECORDS", default_value_t = 0)]
     batch_failed: u64,
 }

@@ -10,7 +10,7 @@ use super::{Failure, Output, table::thousands};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Drops stored results, as when a record has changed: the next who asks makes the call anew.
+    /// Drops stored results, for example after a record has changed. The next request calls the vendor again.
     #[command(
         group = ArgGroup::new("which").required(true).args(["key", "prefix"]),
         after_help = "Example: tollgate results invalidate hubspot/acme contact/42"
@@ -20,7 +20,7 @@ pub enum Command {
         resource: String,
         /// The coalesce key of one result, such as contact/42.
         key: Option<String>,
-        /// All whose key begins with this; empty: all of the resource.
+        /// Drop all results whose key starts with this text. An empty text drops all results of the resource.
         #[arg(long, value_name = "TEXT")]
         prefix: Option<String>,
     },

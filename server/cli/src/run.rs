@@ -21,16 +21,16 @@ use super::Failure;
 
 /// How `acquire … -- COMMAND` behaves, for its help.
 pub const HELP: &str = "\
-With `-- COMMAND ARGS…` the command runs only with a permit, and standard output is the command's own. It finds in \
-its environment: TOLLGATE_PERMIT_ID, TOLLGATE_KEY and, if it holds a slot, TOLLGATE_SLOT_INDEX and \
-TOLLGATE_SLOT_GENERATION (of the first one).
+With `-- COMMAND ARGS…`, Tollgate runs the command only if it gets a permit, and leaves standard output to the command. \
+It sets TOLLGATE_PERMIT_ID and TOLLGATE_KEY in the command's environment. If the permit holds slots, it also sets \
+TOLLGATE_SLOT_INDEX and TOLLGATE_SLOT_GENERATION for the first slot.
 
-Its lease is renewed while it runs; if the lease is lost all the same, the command is sent SIGTERM, because somebody \
-else may hold the slot. Signals are passed on.
+Tollgate renews the lease while the command runs, and forwards signals to it. If the lease is lost anyway, Tollgate sends \
+SIGTERM to the command, because another worker may now hold the slot.
 
-Afterwards the permit is released: as ok on exit code 0, as server-error on 69 (EX_UNAVAILABLE), as throttled on 75 \
-(EX_TEMPFAIL), as not-sent if the command could not be run. Any other end tells nothing of the vendor: unknown, which \
-opens no circuit.";
+When the command exits, Tollgate releases the permit with the outcome ok for exit code 0, server-error for 69 \
+(EX_UNAVAILABLE), throttled for 75 (EX_TEMPFAIL), or not-sent if the command could not start. Any other exit gives the \
+outcome unknown, which does not open a circuit.";
 
 /// Exit codes by which a command says that the vendor failed, and that it throttled: those of sysexits.h.
 const EX_UNAVAILABLE: i32 = 69;
@@ -90,7 +90,7 @@ async fn supervise(child: &mut Child, permit: &Permit, signals: &mut Signals) ->
             signal = signals.next() => send(child, signal),
             () = permit.lost(), if held => {
                 held = false;
-                eprintln!("error: the permit's lease was lost, and its slot may be another's: stopping the command");
+                eprintln!("error: the permit's lease was lost, and another worker may hold its slot: stopping the command");
                 send(child, Signal::SIGTERM);
             }
         }

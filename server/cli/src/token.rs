@@ -12,49 +12,50 @@ use super::{Failure, Output, duration, output::wire_seconds, table::table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Creates a token, and prints its secret. Nobody can read that again.
+    /// Creates a token and prints its secret. You cannot display the secret again.
     Create(CreateArgs),
-    /// Shows all tokens, without their secrets.
+    /// Lists all tokens, without their secrets.
     List,
-    /// Revokes a token. Once this returns, it allows nothing any more, on any node.
+    /// Revokes a token. Once this command returns, no node accepts the token.
     Revoke {
-        /// Its name.
+        /// The token's name.
         name: String,
     },
 }
 
 #[derive(Debug, clap::Args)]
 pub struct CreateArgs {
-    /// Its name, for people: lower-case letters, digits, `_` and `-`.
+    /// The token's name: lower-case letters, digits, `_` and `-`.
     name: String,
-    /// Resources that it covers: `*` stands for one part of a name, and `**` at the end for all that follow, as in `acme/**`. Repeat it,
-    /// or divide by commas.
+    /// The resources that the token covers, such as `acme/**`. `*` matches one segment of a name, and a final `**` matches all
+    /// remaining segments. Repeat for more, or separate with commas.
     #[arg(long = "resource", value_name = "PATTERN", value_delimiter = ',', required = true)]
     resources: Vec<String>,
-    /// What it allows on them.
+    /// What the token allows on those resources.
     #[arg(long, value_name = "WHAT", value_enum, value_delimiter = ',', default_value = "permits")]
     allow: Vec<Allowed>,
-    /// A consumer as which it may ask for permits; repeat it for each [default: any].
+    /// A consumer for which the token can request permits. Repeat for each consumer [default: any].
     #[arg(long = "consumer", value_name = "CONSUMER")]
     consumers: Vec<String>,
-    /// How long it is valid, such as 90d [default: until it is revoked].
+    /// How long the token is valid, such as 90d [default: until you revoke it].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     valid_for: Option<Duration>,
-    /// How much it may take of what all share, in percent: waiting requests, leases, results… [default: 25].
+    /// The percentage of the cluster's shared capacity that the token can use, such as waiting requests, leases and results
+    /// [default: 25].
     #[arg(long = "share", value_name = "PERCENT", default_value_t = 0, hide_default_value = true)]
     share_percent: u32,
-    /// Instead of a secret, its bearer shows a certificate for this DNS name.
+    /// Authenticate with a client certificate for this DNS name instead of a secret.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     certificate: String,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Allowed {
-    /// To acquire, renew, report and release permits.
+    /// Acquire, renew and release permits, and send reports.
     Permits,
-    /// To read definitions and figures, and to plan.
+    /// Read definitions and usage, and estimate work.
     Reading,
-    /// To change resources; with `**`, members and tokens, too.
+    /// Change resources. With `**`, also change members and tokens.
     Administration,
 }
 
@@ -85,11 +86,11 @@ pub async fn run(client: &Client, output: Output, command: Command) -> Result<Ex
             let name = args.name.clone();
             let secret = tokens.create(args.into_token()).await?;
             let shown = || match secret.as_str() {
-                "" => format!("created {name}: who shows the certificate is known by it"),
+                "" => format!("created {name}: clients that present the certificate use this token"),
                 secret => {
                     // Beside the output, so that a file it goes to has the secret alone.
                     eprintln!(
-                        "created {name}; its secret is shown only now (TOLLGATE_TOKEN, or a file for TOLLGATE_TOKEN_FILE):"
+                        "created {name}; its secret is shown only now (put it in TOLLGATE_TOKEN, or in a file for TOLLGATE_TOKEN_FILE):"
                     );
                     secret.to_owned()
                 }

@@ -145,7 +145,7 @@ impl Access {
         self.recognize(headers, other_side).ok_or_else(|| {
             self.refused.inc();
             Failure::unauthenticated(match may_be_new {
-                true => "the token is not valid: it was never created, was revoked, or has ended",
+                true => "the token is not valid: it was never created, was revoked, or has expired",
                 false => "a token is required: send `authorization: Bearer TOKEN` (TOLLGATE_TOKEN, TOLLGATE_TOKEN_FILE)",
             })
         })

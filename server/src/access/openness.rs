@@ -1,27 +1,27 @@
-//! What is open to whom, for the log of each start: what nobody has closed should at least be known.
+//! Describes who can use each exposed port. The node logs this at startup, so that operators notice unprotected ports.
 
 use crate::{
     config::{Config, Listen},
     tls::{ClientCertificates, PortTls},
 };
 
-/// One sentence for each port that others than this machine reach.
+/// One sentence for each port that other machines can reach.
 pub fn open_ports(config: &Config, listen: Listen) -> Vec<String> {
     let requires = |tls: &Option<PortTls>| match tls {
         None => "in plain text",
         Some(tls) if tls.plaintext => "in plain text or over TLS",
         Some(tls) if tls.client_certificates == ClientCertificates::Required => {
-            "over TLS, with a certificate of its authorities"
+            "over TLS, with a trusted client certificate"
         }
         Some(_) => "over TLS",
     };
     let clients = match config.require_tokens {
-        true => "whoever has a token may do what that allows",
-        false => "whoever reaches it may take permits and change everything",
+        true => "clients need a token, and can do only what it allows",
+        false => "anyone who reaches it can acquire permits and change everything",
     };
     let nodes = match &config.tls.peer {
-        Some(tls) if !tls.plaintext => "with a certificate of a node, its bearer is a member",
-        _ => "whoever reaches it can pass for a member",
+        Some(tls) if !tls.plaintext => "anyone with a node's certificate can act as a member",
+        _ => "anyone who reaches it can impersonate a member",
     };
     let ports = [
         ("listen.client", listen.client, requires(&config.tls.client), clients),
@@ -30,7 +30,7 @@ pub fn open_ports(config: &Config, listen: Listen) -> Vec<String> {
             "listen.http",
             listen.http,
             requires(&config.tls.http),
-            "whoever reaches it reads metrics, with the names of resources",
+            "anyone who reaches it can read metrics, including resource names",
         ),
     ];
     let reachable = ports.into_iter().filter(|(_, address, ..)| !address.ip().is_loopback());

@@ -1,5 +1,5 @@
-//! Reads the process' arguments. Who looks for a subcommand in the wrong place is told where it is, and who writes no number where one
-//! belongs, how one is written.
+//! Parses the command line. Adds tips to two errors: where to find a subcommand that belongs to another group, and how to write
+//! a number.
 
 use std::{error::Error as _, ffi::OsString, num::ParseIntError};
 
@@ -14,18 +14,18 @@ use super::Cli;
 ///
 /// # Errors
 ///
-/// What clap says, which knows subcommands of the same level only.
+/// Returns clap's error. On its own, clap suggests only subcommands of the same level.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     Cli::try_parse_from(arguments).map_err(|mut error| {
         if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) {
             let places = places(&Cli::command(), name);
             if !places.is_empty() {
-                let tips = places.iter().map(|place| format!("there is `{place}`").into()).collect();
+                let tips = places.iter().map(|place| format!("did you mean `{place}`?").into()).collect();
                 error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
             }
         }
         if error.source().is_some_and(|source| source.is::<ParseIntError>()) {
-            let tip = "a whole number belongs here, such as `5`".to_owned().into();
+            let tip = "expected a whole number, such as `5`".to_owned().into();
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
         }
         error
@@ -53,7 +53,7 @@ mod tests {
             let error = parse(["tollgate", name].map(OsString::from)).unwrap_err().to_string();
             assert!(error.contains(&format!("unrecognized subcommand '{name}'")), "{error}");
             assert!(there.iter().all(|place| error.contains(place)), "{error}");
-            assert_eq!(error.contains("there is"), !there.is_empty(), "{error}");
+            assert_eq!(error.contains("did you mean"), !there.is_empty(), "{error}");
         }
     }
     #[test]
@@ -61,7 +61,7 @@ mod tests {
         for (flag, value) in [("--cost", "abc"), ("--cost", "1.5"), ("--cost", "1,000"), ("--cost", "")] {
             let arguments = ["tollgate", "acquire", "hubspot/acme", flag, value].map(OsString::from);
             let error = parse(arguments).unwrap_err().to_string();
-            assert!(error.contains(flag) && error.contains("a whole number belongs here"), "{error}");
+            assert!(error.contains(flag) && error.contains("expected a whole number"), "{error}");
         }
     }
 }

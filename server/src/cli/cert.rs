@@ -23,7 +23,7 @@ const AUTHORITY_DAYS: u32 = 3_650;
 pub struct Args {
     #[command(subcommand)]
     what: What,
-    /// Where the files are, and go.
+    /// The directory to read and write the files in.
     #[arg(long, global = true, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// How many days a certificate is valid.
@@ -33,22 +33,22 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Makes the authority: ca.pem, for everybody, and ca.key, which belongs off the network. Valid for ten years.
+    /// Creates the certificate authority, valid for ten years. Give ca.pem to all nodes and clients, and keep ca.key offline.
     Authority,
-    /// Makes the certificate of a node, for all of its ports: node-ID.pem and node-ID.key.
+    /// Creates a node's certificate, for all its ports: node-ID.pem and node-ID.key.
     Node {
-        /// Its id.
+        /// The node's id.
         id: NodeId,
         /// The name of the cluster.
         #[arg(long, default_value = "tollgate")]
         cluster: String,
-        /// A name or an IP address by which clients reach it; repeat it for each.
+        /// A DNS name or IP address that clients use to reach the node. Repeat for each.
         #[arg(long = "host", value_name = "HOST", required = true)]
         hosts: Vec<String>,
     },
-    /// Makes the certificate of a client: NAME.pem and NAME.key.
+    /// Creates a client's certificate: NAME.pem and NAME.key.
     Client {
-        /// The DNS name that it is for: `tollgate token create --certificate NAME` says what its bearer may do.
+        /// The client's DNS name. Give the client permissions with `tollgate token create --certificate NAME`.
         name: String,
     },
 }
@@ -76,12 +76,15 @@ pub fn run(Args { what, dir, days }: Args) -> Result<ExitCode, Failure> {
 /// An authority of this name. One that exists is never replaced: all that it has signed would be void.
 pub(super) fn create_authority(dir: &Path, name: &str) -> Result<String, Failure> {
     if dir.join("ca.pem").exists() {
-        let problem = format!("{} exists: what it has signed would be void", dir.join("ca.pem").display());
+        let problem = format!(
+            "{} already exists: replacing it would invalidate the certificates that it has signed",
+            dir.join("ca.pem").display()
+        );
         return Err(Failure::with(Code::Conflict, problem));
     }
     let authority = Authority::new(name, Validity::days(clock::wall(), AUTHORITY_DAYS));
     let authority = authority.map_err(|error| Failure::new(error.to_string()))?;
-    // Where it cannot be made, the files cannot be written, and that is told.
+    // If this fails, writing the files fails too and reports the error.
     let _ = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     let key = authority.key();
     write(dir, "ca", &Issued { certificate: authority.certificate, key })
@@ -107,7 +110,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
         let path = dir.join(file);
         fs::read_to_string(&path).map_err(|error| {
             Failure::new(format!("{}: {error}", path.display()))
-                .advise("`tollgate cert authority` makes one; --dir says where it is.")
+                .advise("Create one with `tollgate cert authority`, or pass its directory with --dir.")
         })
     };
     let problem = |error| Failure::new(format!("{}: {error}", dir.join("ca.pem").display()));

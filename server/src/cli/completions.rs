@@ -9,7 +9,7 @@ use super::Cli;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// For which shell. bash: `source <(tollgate completions bash)`.
+    /// The shell. In bash, run `source <(tollgate completions bash)`.
     #[arg(value_enum)]
     shell: clap_complete::Shell,
 }

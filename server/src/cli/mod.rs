@@ -17,16 +17,16 @@ use crate::config::Flags;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done, or granted
-  1  anything else went wrong
+  0  success, or permit granted
+  1  any other error
   2  the command line or the request is not valid; nothing was changed
-  3  denied: ask again later; or planned work can never be done
-  4  no node can answer, or the outcome is not known: try again
+  3  permit denied (try again later), or the planned work can never finish
+  4  no node is available, or the outcome is unknown: try again
   5  no such resource, permit or member
-  6  conflict: exists already, changed by somebody else, or the permit has ended
-`acquire … -- COMMAND` exits as the command does once it runs; 126 or 127 if it cannot be run.";
+  6  conflict: it already exists, it has changed, or the permit has ended
+`acquire … -- COMMAND` returns the command's exit code, or 126 or 127 if it cannot run the command.";
 
-/// Tollgate hands out permits to call rate-limited APIs, so that a whole fleet stays under every vendor's limits.
+/// Tollgate grants permits to call rate-limited APIs, so that all your workers together stay under every vendor's limits.
 #[derive(Debug, Parser)]
 #[command(name = "tollgate", version, after_help = EXIT_CODES, subcommand_required = true, arg_required_else_help = true)]
 pub struct Cli {
@@ -41,13 +41,13 @@ enum Command {
     /// Runs three nodes on this machine, with sample resources, to try things out.
     Dev(dev::Args),
     #[cfg(feature = "tools")]
-    /// Shows in a minute what it is for: a fleet that calls a vendor with backoff alone, then with permits.
+    /// Runs a one-minute demo: workers call a mock vendor with backoff alone, and then with permits.
     Demo(demo::Args),
     #[command(flatten)]
     Ask(tollgate_cli::Command),
-    /// Makes certificates for a small cluster, and its authority.
+    /// Creates a certificate authority and certificates for a small cluster.
     Cert(cert::Args),
-    /// Prints a shell's completions for this command.
+    /// Prints a shell completion script.
     Completions(completions::Args),
 }
 

@@ -29,9 +29,8 @@ pub async fn run(flags: Flags) -> Result<ExitCode, Failure> {
 /// What is allocated from now on is in small pages, so that of a buffer that is hardly used hardly anything is in memory.
 #[cfg(target_os = "linux")]
 fn do_without_huge_pages() -> Result<(), Failure> {
-    rustix::thread::disable_transparent_huge_pages(true).map_err(|error| {
-        Failure::new(format!("huge_pages = false: the system refuses to do without: {error}"))
-    })
+    rustix::thread::disable_transparent_huge_pages(true)
+        .map_err(|error| Failure::new(format!("huge_pages = false: cannot disable huge pages: {error}")))
 }
 
 /// Others decide for themselves.

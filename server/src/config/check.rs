@@ -147,7 +147,7 @@ fn listen(settings: &Settings, faults: &mut Faults) -> Listen {
     {
         // For port 0 the system chooses a free port, another one each time.
         if let Some(other) = seen.insert(address, key).filter(|_| address.port() != 0) {
-            faults.add(key, format_args!("{address} is the address of {other} already"));
+            faults.add(key, format_args!("{address} is already the address of {other}"));
         }
     }
     listen
@@ -164,13 +164,12 @@ fn tls(settings: &Settings, faults: &mut Faults) -> TlsSettings {
         let Some(PortTls { certificate, key, authorities, client_certificates, .. }) = tls else { continue };
         for (name, file) in [("certificate", certificate), ("key", key)] {
             if file.as_os_str().is_empty() {
-                faults.add(&format!("{port}.{name}"), "is required: a file in PEM");
+                faults.add(&format!("{port}.{name}"), "is required: a PEM file");
             }
         }
         let needs_authorities = port == "tls.peer" || *client_certificates != ClientCertificates::None;
         if needs_authorities && authorities.as_ref().is_none_or(|file| file.as_os_str().is_empty()) {
-            let problem =
-                "is required: a file in PEM, with the authorities of the certificates that the others show";
+            let problem = "is required: a PEM file with the CA certificates that verify the other side";
             faults.add(&format!("{port}.authorities"), problem);
         }
     }
@@ -196,7 +195,7 @@ fn members(members: &[Member], faults: &mut Faults) {
             0 => faults.add(&key("id"), "is required, and must be 1 or more"),
             id => {
                 if let Some(other) = ids.insert(id, index) {
-                    let problem = format!("{id} is the id of members[{other}] already");
+                    let problem = format!("{id} is already the id of members[{other}]");
                     faults.add(&key("id"), problem);
                 }
             }
@@ -213,7 +212,7 @@ fn members(members: &[Member], faults: &mut Faults) {
             } else if let Err(problem) = address::check(address) {
                 faults.add(&key(field), format_args!("`{address}` {problem}"));
             } else if let Some(other) = addresses.insert(address, key(field)) {
-                faults.add(&key(field), format_args!("{address} is the address of {other} already"));
+                faults.add(&key(field), format_args!("{address} is already the address of {other}"));
             }
         }
     }
@@ -229,7 +228,7 @@ fn this_member(id: NodeId, join: bool, settings: &Settings, faults: &mut Faults)
         return;
     }
     if settings.members.is_empty() {
-        let problem = "is required: list all nodes, this one among them, in the file, by --member or by \
+        let problem = "is required: list all nodes, including this one, in the file, by --member or by \
                        TOLLGATE_MEMBERS; or set join";
         faults.add("cluster.members", problem);
         return;
@@ -266,7 +265,8 @@ fn traces(settings: &Settings, faults: &mut Faults) -> Option<TracesSettings> {
     let authorities = named(&settings.traces_authorities);
     let endpoint = endpoint.ok()?;
     if authorities.is_some() && endpoint.scheme_str() != Some("https") {
-        faults.add("traces.authorities", format_args!("is for https:// addresses, and {endpoint} is none"));
+        faults
+            .add("traces.authorities", format_args!("applies only to https:// addresses, not to {endpoint}"));
     }
     let headers_file = named(&settings.traces_headers_file);
     Some(TracesSettings { endpoint, headers: headers.ok()?, headers_file, authorities })

@@ -25,7 +25,7 @@ pub fn log_filter(text: &str) -> Result<String, String> {
     let filter = if text.contains('[') { text.to_owned() } else { by_module(text)? };
     match EnvFilter::try_new(&filter) {
         Ok(_) => Ok(filter),
-        Err(problem) => Err(format!("must be {}, or such by module: {problem}", levels())),
+        Err(problem) => Err(format!("must be {}, or directives by module: {problem}", levels())),
     }
 }
 

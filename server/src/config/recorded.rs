@@ -11,7 +11,7 @@ pub fn differences(config: &Config, recorded: &Members) -> Vec<String> {
         let Some(known) = recorded.by_id.get(&member.id) else {
             return (!recorded.removed.contains(&member.id)).then(|| {
                 format!(
-                    "cluster.members has node {}, and the cluster does not: they are only read while the data_dir is empty; \
+                    "cluster.members lists node {}, which is not in the cluster: this setting is read only while data_dir is empty; \
                      `tollgate cluster add` adds a node",
                     member.id
                 )
@@ -23,7 +23,7 @@ pub fn differences(config: &Config, recorded: &Members) -> Vec<String> {
         let differing = addresses(member).into_iter().zip(addresses(known)).find(|(new, old)| new != old)?;
         let (new, old) = differing;
         Some(format!(
-            "cluster.members has node {} at `{new}`, and the cluster has it at `{old}`: they are only read while the data_dir is \
+            "cluster.members has node {} at `{new}`, but the cluster has it at `{old}`: this setting is read only while data_dir is \
              empty; `tollgate cluster update` changes addresses",
             member.id
         ))
@@ -37,7 +37,7 @@ pub fn differences(config: &Config, recorded: &Members) -> Vec<String> {
             listen.ip().is_loopback() && !address.is_empty() && !address::is_loopback(address)
         })?;
         Some(format!(
-            "{key} is {listen}, which no other machine reaches, and others reach this node at {address}"
+            "{key} is {listen}, which other machines cannot reach, but this node's member address is {address}"
         ))
     });
     configured.chain(unreachable).collect()
@@ -75,9 +75,9 @@ members = [
             (
                 "node2:7601",
                 "other:7601",
-                "has node 2 at `other:7601`, and the cluster has it at `node2:7601`",
+                "has node 2 at `other:7601`, but the cluster has it at `node2:7601`",
             ),
-            ("id = 2", "id = 3", "cluster.members has node 3, and the cluster does not"),
+            ("id = 2", "id = 3", "cluster.members lists node 3, which is not in the cluster"),
         ] {
             let found = differences(&config(&CONFIGURATION.replace(old, new)), &recorded);
             assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");

@@ -8,13 +8,13 @@ use tollgate_replica::members::{Member, NodeId};
 use super::{LogFormat, Pause, Size};
 use crate::tls::PortTls;
 
-/// What `tollgate server` is told on its command line and in its environment.
+/// The flags and environment variables of `tollgate server`.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Flags {
-    /// The configuration file (TOML). Flags and environment variables count more than it.
+    /// The configuration file (TOML). Flags and environment variables override it.
     #[arg(long, env = "TOLLGATE_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The rest.
+    /// All other settings.
     #[command(flatten)]
     pub settings: Settings,
 }
@@ -22,18 +22,18 @@ pub struct Flags {
 const TLS_KEYS: &str =
     "certificate=FILE,key=FILE[,authorities=FILE,client_certificates=optional|required][,plaintext=true]";
 
-/// Settings from one place. What is absent comes from the next, at last from the defaults.
+/// The settings from one source. An absent setting comes from the next source, and finally from the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct Settings {
-    /// This node's number: 1 or more, unique in the cluster for ever. Required, here, in the file or in the environment.
+    /// This node's id: 1 or more, and never reused in the cluster. Required as a flag, in the file or in the environment.
     #[arg(long, env = "TOLLGATE_NODE_ID", value_name = "ID")]
     pub node_id: Option<NodeId>,
 
-    /// The directory of its log and snapshots, created if absent. Required, here, in the file or in the environment.
+    /// The directory for the log and snapshots, created if missing. Required as a flag, in the file or in the environment.
     #[arg(long, env = "TOLLGATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// Begin as nobody, and wait to be added to a running cluster (`tollgate cluster add`).
+    /// Start without a member list, and wait until `tollgate cluster add` adds this node to a running cluster.
     #[arg(long, env = "TOLLGATE_JOIN", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub join: Option<bool>,
@@ -50,16 +50,16 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_LISTEN_HTTP", value_name = "IP:PORT")]
     pub listen_http: Option<SocketAddr>,
 
-    /// A name by which clients reach this node over HTTP, such as that of a load balancer; repeat it for each. Names of members, and
-    /// those that no stranger can have on the internet, need not be told. In the environment, divide by `,`.
+    /// A host name that clients use to reach this node over HTTP, such as a load balancer's. Repeat for each. You do not need to
+    /// list the names of members, or names that nobody can register on the internet. In the environment, separate with `,`.
     #[arg(long = "allowed-host", env = "TOLLGATE_ALLOWED_HOSTS", value_delimiter = ',', value_name = "NAME")]
     pub allowed_hosts: Vec<String>,
 
-    /// Serve clients over TLS, with these files (PEM); without it, in plain text.
+    /// Serve clients over TLS, with these files (PEM). Without this option, the port uses plain text.
     #[arg(long, env = "TOLLGATE_TLS_CLIENT", value_name = TLS_KEYS)]
     pub tls_client: Option<PortTls>,
 
-    /// Speak TLS with the other nodes; authorities are required.
+    /// Use TLS between nodes. Requires `authorities`.
     #[arg(
         long,
         env = "TOLLGATE_TLS_PEER",
@@ -71,12 +71,12 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_TLS_HTTP", value_name = TLS_KEYS)]
     pub tls_http: Option<PortTls>,
 
-    /// Serve only clients that show a token, or a certificate that stands for one [default: false].
+    /// Serve only clients that present a token, or a client certificate that belongs to one [default: false].
     #[arg(long, env = "TOLLGATE_REQUIRE_TOKENS", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub require_tokens: Option<bool>,
 
-    /// A file with the token of the first administrator, the same on every node: one line of 32 characters or more.
+    /// A file with the first administrator's token: one line of at least 32 characters, the same on every node.
     #[arg(long, env = "TOLLGATE_ADMINISTRATOR_TOKEN_FILE", value_name = "FILE")]
     pub administrator_token_file: Option<PathBuf>,
 
@@ -84,58 +84,58 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
 
-    /// One of the cluster's first members, this node among them; repeat it for each. In the environment, divide by `;`.
+    /// An initial member of the cluster. Repeat for each, including this node. In the environment, separate with `;`.
     #[arg(long = "member", env = "TOLLGATE_MEMBERS", value_delimiter = ';', value_parser = parse_member,
           value_name = "id=ID,peer=HOST:PORT,client=HOST:PORT[,http=HOST:PORT]")]
     pub members: Vec<Member>,
 
-    /// Followers that hear nothing from the leader for so long, or up to twice as long, elect another; 100ms to 2s, the same on
-    /// every node [default: 500ms].
+    /// A follower starts an election if it hears nothing from the leader for one to two times this duration. 100ms to 2s, the
+    /// same on every node [default: 500ms].
     #[arg(long, env = "TOLLGATE_ELECTION_TIMEOUT", value_name = "DURATION")]
     pub election_timeout: Option<Pause>,
 
-    /// Take a snapshot and cut the log when the log is this long [default: 64MiB].
+    /// Take a snapshot and truncate the log when the log reaches this size [default: 64MiB].
     #[arg(long, env = "TOLLGATE_SNAPSHOT_LOG", value_name = "SIZE")]
     pub snapshot_log: Option<Size>,
 
-    /// Leave leading to others while the disk has less room than this; if no voter has more, refuse whatever has to be
-    /// written, releases and renewals too [default: 64MiB].
+    /// Give up leadership while free disk space is below this size. If no voter has more, the cluster refuses all writes,
+    /// including releases and renewals [default: 64MiB].
     #[arg(long, env = "TOLLGATE_DISK_RESERVE", value_name = "SIZE")]
     pub disk_reserve: Option<Size>,
 
-    /// A preset of one's own (TOML, as `tollgate preset check` checks it) or a directory of them, with which this node reads
-    /// answers; repeat it for each. In the environment, divide by `:`.
+    /// Your own preset file (TOML), or a directory of them, for parsing vendor responses. Validate it with
+    /// `tollgate preset check`. Repeat for each. In the environment, separate with `:`.
     #[arg(long, env = "TOLLGATE_PRESETS", value_delimiter = ':', value_name = "PATH")]
     pub presets: Vec<PathBuf>,
 
-    /// Keep memory in huge pages where the system offers them: faster with many resources, but a connection takes twice as
-    /// much [default: true].
+    /// Use huge pages if the system offers them. This is faster with many resources, but doubles the memory per connection
+    /// [default: true].
     #[arg(long, env = "TOLLGATE_HUGE_PAGES", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub huge_pages: Option<bool>,
 
-    /// Where a collector takes traces, by OTLP over HTTP, such as http://127.0.0.1:4318 [default: nowhere].
+    /// The OTLP/HTTP endpoint of a trace collector, such as http://127.0.0.1:4318 [default: none].
     #[arg(long, env = "TOLLGATE_TRACES_ENDPOINT", value_name = "URL")]
     pub traces_endpoint: Option<String>,
 
-    /// Headers for that collector, such as a key, written as for OTEL_EXPORTER_OTLP_HEADERS. Flags are seen by all users of the machine:
-    /// prefer the environment or a file.
+    /// Headers for the trace collector, such as an API key, in the format of OTEL_EXPORTER_OTLP_HEADERS. All users of the machine
+    /// can see flags, so prefer the environment or a file.
     #[arg(long, env = "TOLLGATE_TRACES_HEADERS", hide_env_values = true, value_name = "NAME=VALUE,…")]
     pub traces_headers: Option<String>,
 
-    /// A file with such headers, divided by commas or lines.
+    /// A file with headers for the trace collector, separated by commas or newlines.
     #[arg(long, env = "TOLLGATE_TRACES_HEADERS_FILE", value_name = "FILE")]
     pub traces_headers_file: Option<PathBuf>,
 
-    /// A file (PEM) with the authorities of that collector's certificate [default: those of the system].
+    /// A file (PEM) with the CA certificates that verify the trace collector [default: the system's].
     #[arg(long, env = "TOLLGATE_TRACES_AUTHORITIES", value_name = "FILE")]
     pub traces_authorities: Option<PathBuf>,
 
-    /// What to log: error, warn, info, debug, trace, or directives by module [default: info].
+    /// The log level: error, warn, info, debug, trace, or directives by module [default: info].
     #[arg(long, env = "TOLLGATE_LOG", value_name = "LEVEL")]
     pub log_level: Option<String>,
 
-    /// The form of the log's lines [default: human].
+    /// The log format [default: human].
     #[arg(long, env = "TOLLGATE_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
 }

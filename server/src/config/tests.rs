@@ -169,15 +169,15 @@ fn each_fault_names_its_key() {
         (GOOD.replace("[cluster]", "[clutser]"), "clutser: unknown key"),
         (
             member(r#"{ id = 1, peer = "127.0.0.1:7611", client = "127.0.0.1:7610" }"#),
-            "cluster.members[1].id: 1 is the id of members[0] already",
+            "cluster.members[1].id: 1 is already the id of members[0]",
         ),
         (
             member(r#"{ id = 2, peer = "127.0.0.1:7601", client = "127.0.0.1:7610" }"#),
-            "cluster.members[1].peer: 127.0.0.1:7601 is the address of cluster.members[0].peer already",
+            "cluster.members[1].peer: 127.0.0.1:7601 is already the address of cluster.members[0].peer",
         ),
         (
             member(r#"{ id = 2, peer = "127.0.0.1:7611", client = "127.0.0.1:7601" }"#),
-            "cluster.members[1].client: 127.0.0.1:7601 is the address of",
+            "cluster.members[1].client: 127.0.0.1:7601 is already the address of",
         ),
         (member(r#"{ id = 2, client = "127.0.0.1:7610" }"#), "cluster.members[1].peer: is required"),
         (
@@ -197,7 +197,7 @@ fn each_fault_names_its_key() {
         ),
         (
             format!("{GOOD}[listen]\nclient = \"0.0.0.0:1\"\npeer = \"0.0.0.0:1\""),
-            "listen.peer: 0.0.0.0:1 is the address of listen.client",
+            "listen.peer: 0.0.0.0:1 is already the address of listen.client",
         ),
         (format!("{GOOD}[storage]\nsnapshot_log = \"64\""), "storage.snapshot_log: must be a size"),
         (format!("{GOOD}[storage]\nsnapshot_log = \"1B\""), "storage.snapshot_log: must be at least 1MiB"),

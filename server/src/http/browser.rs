@@ -72,7 +72,7 @@ fn refusal(
     let name = without_port(host);
     if !is_private(name) && !is_own(name) {
         return Some(format!(
-            "this node does not know `{name}` as a name of its own: if it is one, add it to `listen.allowed_hosts` \
+            "`{name}` is not an allowed host name of this node: to allow it, add it to `listen.allowed_hosts` \
              (--allowed-host) of each node"
         ));
     }

@@ -91,7 +91,7 @@ pub fn services(node: Node) -> Services {
 
 /// The response at an address where nothing is.
 async fn nothing_here(request: extract::Request) -> response::Response {
-    let problem = format!("there is nothing at {}: /openapi.json lists what there is", request.uri().path());
+    let problem = format!("there is nothing at {}: /openapi.json lists the routes", request.uri().path());
     refused(&request, Status::not_found(problem))
 }
 

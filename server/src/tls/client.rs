@@ -31,7 +31,9 @@ fn system_roots() -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     match roots.is_empty() {
-        true => Err("the system has none (install ca-certificates), and no file is named".to_owned()),
+        true => {
+            Err("the system has no CA certificates: install ca-certificates, or set a CA file".to_owned())
+        }
         false => Ok(roots),
     }
 }

@@ -114,15 +114,12 @@ impl LiveTls {
                     *self.current.lock() = Arc::new(material);
                     (refused, warned_at) = (None, None);
                     self.count_reload("ok");
-                    info!(
-                        port = self.port,
-                        "the certificate, key or authorities have changed, and are used from now on"
-                    );
+                    info!(port = self.port, "reloaded the changed certificate, key or authorities");
                 }
                 // Files are replaced one after the other: what does not go together for a moment is read again.
                 Err(error) if refused.as_ref() != Some(&error) => {
                     self.count_reload("failed");
-                    warn!(port = self.port, %error, "changed files cannot be used; the port goes on with the certificate that it has");
+                    warn!(port = self.port, %error, "cannot use the changed files; the port keeps its current certificate");
                     refused = Some(error);
                 }
                 Err(_) => {}
@@ -140,7 +137,7 @@ impl LiveTls {
         let material = Material::new(&self.settings, &self.callers, files)?;
         let now = clock::wall();
         if material.ends_at <= now && current.ends_at > now {
-            return Err(TlsError::new(&self.settings.certificate, "has ended already"));
+            return Err(TlsError::new(&self.settings.certificate, "has already expired"));
         }
         Ok(Some(material))
     }
@@ -157,10 +154,10 @@ impl LiveTls {
         let file = self.settings.certificate.display();
         match days {
             0.. => {
-                warn!(port = self.port, %file, days, "the certificate ends soon: replace the files, no restart is needed")
+                warn!(port = self.port, %file, days, "the certificate expires soon: replace the files, no restart is needed")
             }
             _ => {
-                warn!(port = self.port, %file, "the certificate has ended, and others refuse it: replace the files, no restart is needed")
+                warn!(port = self.port, %file, "the certificate has expired, and clients and nodes refuse it: replace the files, no restart is needed")
             }
         }
     }

@@ -94,7 +94,7 @@ impl Material {
             check_name(&settings.certificate, &chain[0], cluster, *node)?;
         }
         let key = PrivateKeyDer::from_pem_slice(&files.key).map_err(|error| {
-            TlsError::new(&settings.key, format!("has no private key in PEM that can be read: {error}"))
+            TlsError::new(&settings.key, format!("has no readable private key in PEM: {error}"))
         })?;
         let verifier = verifier(settings, callers, files.authorities.as_deref())?;
         let shows_certificates = verifier.offer_client_auth();
@@ -104,7 +104,7 @@ impl Material {
         let certified = builder.with_client_cert_verifier(verifier).with_single_cert(chain, key);
         let mut server = certified.map_err(|error| {
             let problem =
-                format!("does not go with the certificate {}: {error}", settings.certificate.display());
+                format!("does not match the certificate {}: {error}", settings.certificate.display());
             TlsError::new(&settings.key, problem)
         })?;
         server.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
@@ -122,7 +122,7 @@ fn certificates(file: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     match read {
         Ok(chain) if chain.is_empty() => Err(TlsError::new(file, "has no certificate in PEM")),
         Ok(chain) => Ok(chain),
-        Err(error) => Err(TlsError::new(file, format!("is no PEM that can be read: {error}"))),
+        Err(error) => Err(TlsError::new(file, format!("is not valid PEM: {error}"))),
     }
 }
 
@@ -139,7 +139,7 @@ fn check_name(
     }
     let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
     let problem = format!(
-        "is for {names}, and other nodes expect {own}: make it with `tollgate cert node {node} --cluster {cluster} --host …`"
+        "is for {names}, but other nodes expect {own}: create it with `tollgate cert node {node} --cluster {cluster} --host …`"
     );
     Err(TlsError::new(file, problem))
 }

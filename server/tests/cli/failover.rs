@@ -128,7 +128,7 @@ fn a_cluster_that_was_stopped_goes_on_where_it_was() {
     let other_port = free_base_port().to_string();
     let mut dev = tollgate();
     dev.args(["dev", "--base-port", &other_port, "--data-dir"]).arg(cluster.directory().join("data"));
-    answer(dev).expect(1, "other settings").expect(1, "--fresh");
+    answer(dev).expect(1, "different settings").expect(1, "--fresh");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn the_data_of_a_cluster_that_runs_is_left_alone() {
         let mut dev = tollgate();
         dev.args(["dev", "--fresh", "--base-port", &base_port.to_string(), "--data-dir"])
             .arg(cluster.directory().join("data"));
-        answer(dev).expect(1, "a cluster runs on").expect(1, "--data-dir");
+        answer(dev).expect(1, "a cluster is already running in").expect(1, "--data-dir");
     }
     assert_eq!(files(), before);
 }

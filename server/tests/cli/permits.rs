@@ -74,8 +74,8 @@ operations = ["search"]
     let acquire = |args: &[&str]| cluster.tollgate(&[&["acquire", "test/searches"], args].concat());
     acquire(&["--operation", "serach"])
         .expect(0, "granted")
-        .expect(0, "no limit applies to operation \"serach\": it counts nowhere");
-    let unnamed = acquire(&["--output", "json"]).expect(0, "a call that names no operation: it counts");
+        .expect(0, "no limit applies to operation \"serach\", so it is not counted");
+    let unnamed = acquire(&["--output", "json"]).expect(0, "a call that names no operation, so it is not");
     assert_eq!(unnamed.json()["usage"], serde_json::json!([]));
     let counted = acquire(&["--operation", "search"]).expect(0, "left            2 of 3 search");
     assert_eq!(counted.stderr, "");

@@ -60,7 +60,7 @@ fn a_plan_that_cannot_be_has_a_reason_and_an_exit_code() {
     planned("no/where").expect(5, "resource list");
     planned("plan/rate,key=red").expect(2, "steps[0].key");
     planned("plan/rate,calls=2,batch=2").expect(2, "steps[0].records_per_call");
-    planned("plan/rate,speed=2").expect(2, "known are calls");
+    planned("plan/rate,speed=2").expect(2, "use calls, batch");
     cluster.tollgate(&["resource", "pause", "plan/rate"]).expect(0, "");
     planned("plan/rate").expect(3, "is paused until somebody resumes it");
 }

@@ -65,7 +65,7 @@ fn presets_are_listed_and_shown() {
     preset(&["show", "hubspt"])
         .expect(5, "did you mean `hubspot`?")
         .expect(5, "tollgate preset list")
-        .expect(5, "for one of your own add --preset-file FILE");
+        .expect(5, "to use your own, add --preset-file FILE");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn what_is_shown_can_be_applied() {
     cluster
         .tollgate(&apply)
         .expect(2, "preset: `acme` is not known here")
-        .expect(2, "for one of your own add --preset-file FILE");
+        .expect(2, "to use your own, add --preset-file FILE");
     cluster
         .tollgate(&apply_own)
         .expect(2, "feedback.vendor: there is no preset `acme` on this node")
@@ -195,7 +195,7 @@ fn a_file_of_ones_own_is_checked() {
     assert!(!valid.stdout.contains("code_at"), "{valid:?}");
     let signs = format!("{OWN}code = \"TOO_MUCH\"\n");
     fs::write(&path, &signs).unwrap();
-    preset(&["check", file]).expect(0, "without `code_at` no code is read from bodies");
+    preset(&["check", file]).expect(0, "without `code_at`, the preset reads no error code from bodies");
     fs::write(&path, format!("code_at = \"/error/code\"\n{signs}")).unwrap();
     assert!(!preset(&["check", file]).expect(0, "is valid").stdout.contains("code_at"));
     fs::write(&path, OWN).unwrap();

@@ -146,7 +146,7 @@ fn a_disk_without_room_is_told_by_readiness_and_to_those_who_ask() {
         let mut command = tollgate();
         command.args(["acquire", "r", "--timeout", "1s", "--nodes", &nodes]);
         let answer = answer(command).expect(4, "");
-        answer.stderr.contains("storage.disk_reserve") && answer.stderr.contains("Make room")
+        answer.stderr.contains("storage.disk_reserve") && answer.stderr.contains("Free space")
     });
 }
 

@@ -267,5 +267,5 @@ fn settings_that_cannot_be_used_are_named() {
     refused(&with(["--traces-headers-file", "/nowhere"]), 1, "traces.headers_file: /nowhere: No such file");
     refused(&with(["--traces-authorities", "/nowhere"]), 1, "traces.authorities: /nowhere: No such file");
     let plain = ["--traces-endpoint", "http://collector", "--traces-authorities", "/nowhere"];
-    refused(&plain, 2, "traces.authorities: is for https:// addresses");
+    refused(&plain, 2, "traces.authorities: applies only to https:// addresses");
 }

@@ -101,7 +101,7 @@ fn a_circuit_is_told_of_until_it_is_resumed() {
     cluster.tollgate(&asked("green")).expect(0, "granted");
     assert!(cluster.list().last().unwrap().contains("  ok  "), "{:?}", cluster.list());
     eventually("it has closed", || cluster.logged("a circuit has closed") == 1);
-    cluster.tollgate(&["resource", "resume", "--help"]).expect(0, "and what came of the vendor's answers");
+    cluster.tollgate(&["resource", "resume", "--help"]).expect(0, "clears the effects of vendor responses");
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn certificates_of_a_small_cluster_are_made_by_a_few_commands() {
     let run = |args: &str| tollgate(directory.path(), args).output().unwrap();
     let without = run("cert node 1 --host localhost");
     assert!(
-        !without.status.success() && text(&without).contains("`tollgate cert authority` makes one"),
+        !without.status.success() && text(&without).contains("Create one with `tollgate cert authority`"),
         "{}",
         text(&without)
     );

@@ -216,12 +216,12 @@ async fn the_port_for_nodes_refuses_clients_of_the_same_authority() {
     write(port.files.path(), &node(2));
     let problem = port.live.read_again().err().unwrap().to_string();
     assert!(
-        problem.contains("is for node-2.prod.tollgate, and other nodes expect node-1.prod.tollgate"),
+        problem.contains("is for node-2.prod.tollgate, but other nodes expect node-1.prod.tollgate"),
         "{problem}"
     );
     let ended = ours.issue(vec![peer::name_of("prod", 1)], Usage::Node, days(-2, -1)).unwrap();
     write(port.files.path(), &ended);
-    assert!(port.live.read_again().err().unwrap().to_string().contains("has ended already"));
+    assert!(port.live.read_again().err().unwrap().to_string().contains("has already expired"));
     write(port.files.path(), &node(1));
     assert!(port.live.read_again().unwrap().is_some());
 }
@@ -236,11 +236,11 @@ async fn new_files_are_used_and_what_cannot_be_used_changes_nothing() {
     let renewed = issue(&next, "localhost", Usage::Server);
     fs::write(port.files.path().join("certificate.pem"), &renewed.certificate).unwrap();
     let problem = port.live.read_again().err().unwrap().to_string();
-    assert!(problem.contains("key.pem: does not go with the certificate"), "{problem}");
+    assert!(problem.contains("key.pem: does not match the certificate"), "{problem}");
     fs::remove_file(port.files.path().join("key.pem")).unwrap();
     assert!(port.live.read_again().err().unwrap().to_string().contains("key.pem: No such file"));
     fs::write(port.files.path().join("key.pem"), "nothing").unwrap();
-    assert!(port.live.read_again().err().unwrap().to_string().contains("has no private key"));
+    assert!(port.live.read_again().err().unwrap().to_string().contains("has no readable private key"));
     port.call(Some(trusting(&ours))).await.unwrap();
 
     write(port.files.path(), &renewed);

@@ -32,30 +32,29 @@ const PER_MESSAGE: usize = 100;
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// What one operation is.
+    /// The operation to measure.
     #[arg(value_enum, default_value_t = Mode::Acquire)]
     mode: Mode,
 
-    /// Connections to each side.
+    /// The number of connections to each target.
     #[arg(long, value_name = "N", default_value_t = 4)]
     connections: usize,
 
-    /// Closed loop: calls that are open at once, over all connections; for batch and stream, messages [default: 256 calls,
-    /// 32 messages, 64 that wait, 1 worker for prefetch].
+    /// Closed loop: the number of concurrent calls across all connections, or of messages for batch and stream [default: 256
+    /// calls, 32 messages, 64 waiting requests, 1 worker for prefetch].
     #[arg(long, value_name = "N")]
     in_flight: Option<usize>,
 
-    /// Open loop: so many operations start in a second, whether or not others were answered; latency counts from when each
-    /// was due. For batch, so many permits: a whole batch is due at once.
+    /// Open loop: start this many operations per second, without waiting for responses. Latency counts from each scheduled start.
+    /// For batch, this is the number of permits, and a whole batch starts at once.
     #[arg(long, value_name = "PER SECOND")]
     rate: Option<f64>,
 
-    /// Resources that the requests are spread over.
+    /// The number of resources to spread the requests over.
     #[arg(long, value_name = "N", default_value_t = 1)]
     resources: usize,
 
-    /// Some resources are asked for more often than others: the nth in proportion to n to the power of minus this, such as
-    /// 1.0 [default: all as often].
+    /// Pick resources by a Zipf distribution with this exponent, such as 1.0 [default: uniformly].
     #[arg(long, value_name = "EXPONENT")]
     zipf: Option<f64>,
 
@@ -71,47 +70,47 @@ pub struct Args {
     #[arg(long, value_name = "N")]
     renewals: Option<u32>,
 
-    /// Calls in a message, for batch and stream [default: 100]; for lease, sends them over streams.
+    /// Calls per message, for batch and stream [default: 100]. With lease, this option sends the calls over streams.
     #[arg(long, value_name = "N")]
     per_message: Option<usize>,
 
-    /// Give each request an id of its own, which the cluster remembers, as a client that may retry does.
+    /// Give each request a unique id, as a client that retries does. The cluster remembers the ids.
     #[arg(long)]
     request_ids: bool,
 
-    /// Whom to connect to. Several are loaded in turn, a second each.
+    /// The nodes to connect to. Several targets take turns, one second each.
     #[arg(long, value_enum, value_name = "NODES", value_delimiter = ',', default_value = "leader")]
     target: Vec<Target>,
 
-    /// How long each target is measured.
+    /// How long to measure each target.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     duration: Duration,
 
-    /// How long each is loaded before it is measured.
+    /// How long to load each target before measuring it.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     warm_up: Duration,
 
-    /// Compare with the floor: a bare tonic server on this machine that answers the same messages with the same bytes. Both
-    /// are loaded in turn, a second each.
+    /// Compare with a baseline: a bare tonic server on this machine that returns the same bytes for the same messages. The two
+    /// take turns, one second each.
     #[arg(long)]
     floor: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Mode {
-    /// A permit, by a call of its own.
+    /// One permit per call.
     Acquire,
-    /// Permits, many in a call.
+    /// Many permits per call.
     Batch,
-    /// Permits over two-way streams, many in a message.
+    /// Many permits per message, over bidirectional streams.
     Stream,
     /// A denial: the limit is exhausted.
     Deny,
-    /// A permit that is waited for until somebody releases a slot.
+    /// A request that waits until a slot is released.
     Wait,
     /// A slot: acquire, renew, release.
     Lease,
-    /// A permit that the Rust client has taken in advance; --in-flight is how many workers take them.
+    /// A permit that the Rust client has prefetched; --in-flight sets the number of workers.
     Prefetch,
 }
 

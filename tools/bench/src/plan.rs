@@ -110,13 +110,13 @@ pub enum Pace {
 pub enum Target {
     /// The leader.
     Leader,
-    /// One follower, which hands calls on.
+    /// One follower, which forwards calls to the leader.
     Follower,
-    /// All nodes, the connections spread evenly.
+    /// All nodes, with the connections spread evenly.
     All,
-    /// The leader in plain text and without a token, to compare with what is secured. Its port must accept both.
+    /// The leader without TLS or a token, to measure their cost. Its port must accept both kinds of connection.
     Plain,
-    /// The leader, each request in a trace that is kept, to compare with those in none. The nodes must have a collector.
+    /// The leader with every request traced, to measure the cost of tracing. The nodes must have a collector.
     Traced,
 }
 

@@ -13,11 +13,11 @@ pub struct Args {
     #[arg(long, value_enum, default_value_t = Vendor::Hubspot)]
     vendor: Vendor,
 
-    /// Workers of the fleet: 10 to 2,000. Every tenth does interactive work, of high priority.
+    /// The number of workers: 10 to 2,000. Every tenth worker does interactive work with high priority.
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(10..=2_000))]
     workers: u32,
 
-    /// How long each of the two runs takes: 3 to 600. In less than 20 there is little to compare.
+    /// How long each of the two runs takes: 3 to 600. Runs under 20 seconds show little difference.
     #[arg(long, value_name = "SECONDS", default_value_t = 24, value_parser = clap::value_parser!(u64).range(3..=600))]
     seconds: u64,
 }

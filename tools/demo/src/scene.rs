@@ -12,9 +12,9 @@ use tollgate_mock_vendor::{Apollo, HubSpot, Profile, Salesforce, Salesloft};
 pub enum Vendor {
     /// 190 calls in any ten seconds.
     Hubspot,
-    /// 25 calls at the same time, each of 20 to 30 s.
+    /// 25 concurrent calls, each taking 20 to 30 s.
     Salesforce,
-    /// A cost of 600 in any minute; pages far down a list cost more.
+    /// A cost of 600 in any minute; later pages of a list cost more.
     Salesloft,
     /// 1,000 calls a minute; the first call opens the minute.
     Apollo,

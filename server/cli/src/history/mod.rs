@@ -14,11 +14,11 @@ use super::{Failure, Output};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only this resource, such as salesforce/acme: bit by bit, and who used it.
+    /// Show only this resource, such as salesforce/acme, over time and by consumer.
     #[arg(default_value = "", hide_default_value = true)]
     name: String,
 
-    /// How far back.
+    /// The period to show.
     #[arg(long, value_enum, default_value_t)]
     period: Period,
 }

@@ -26,7 +26,7 @@ const CURVE: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', 
 /// All resources; of one, what happened bit by bit, and who used it.
 pub fn text(name: &str, history: &GetHistoryResponse) -> String {
     match history.resources.as_slice() {
-        [] if history.others.is_none() => "no calls in this time".to_owned(),
+        [] if history.others.is_none() => "no calls in this period".to_owned(),
         [of] if !name.is_empty() => format!("{}\n\n{}", over_time(of, history), consumers(of)),
         resources => overview(resources.iter().chain(&history.others), history.steps as usize),
     }

@@ -10,15 +10,15 @@ pub const HELP: &str = "\
 Settings of a step:
   calls=NUMBER             calls for each record [default: 1]
   batch=NUMBER             records for each call, instead [default: 1]
-  cost=NUMBER              the weight of one call [default: what the operation costs]
-  amount=DIMENSION=NUMBER  its weight in a dimension; may be repeated
+  cost=NUMBER              the cost of one call [default: the operation's cost]
+  amount=DIMENSION=NUMBER  its use of a dimension; can be repeated
   key=NAME                 the credential to use [default: all]
   takes=DURATION           how long a call holds its slot [default: 1s]
 
 Example:
   tollgate plan --records 50000 --consumer crm-sync --step hubspot/acme:search --step salesforce/acme,batch=200,takes=2s
 
-Times are in UTC. Nothing is reserved; others who acquire meanwhile make it longer.";
+Times are in UTC. The estimate reserves nothing, so other requests can make the work take longer.";
 
 /// Calls to one resource.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ pub fn parse(text: &str) -> Result<Step, String> {
 
 fn unknown(setting: &str) -> String {
     format!(
-        "`{setting}` is no setting of a step; known are calls, batch, cost, amount, key and takes, each as NAME=VALUE"
+        "`{setting}` is not a step setting; use calls, batch, cost, amount, key or takes, each as NAME=VALUE"
     )
 }
 
@@ -95,8 +95,8 @@ mod tests {
     fn what_is_wrong_with_a_step_is_said() {
         for (text, said) in [
             (":search", "name the resource"),
-            ("a/b,twice", "`twice` is no setting"),
-            ("a/b,speed=2", "known are calls"),
+            ("a/b,twice", "`twice` is not a step setting"),
+            ("a/b,speed=2", "use calls, batch"),
             ("a/b,calls=many", "calls: `many` is not a whole number"),
             ("a/b,takes=long", "500ms"),
             ("a/b,amount=tokens", "DIMENSION=NUMBER"),

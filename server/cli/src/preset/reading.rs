@@ -19,18 +19,19 @@ use super::{
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The preset whose profile reads it, such as hubspot.
+    /// The preset to use, such as hubspot.
     name: String,
 
-    /// The answer's status line, headers and body, as `curl --include` prints them [default: standard input].
+    /// A file with the response's status line, headers and body, as `curl --include` prints them [default: standard input].
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 
-    /// The error code in its body, such as REQUEST_LIMIT_EXCEEDED [default: what the preset finds there; `preset show` tells where].
+    /// The error code in the body, such as REQUEST_LIMIT_EXCEEDED [default: the code that the preset finds; `preset show` says
+    /// where it looks].
     #[arg(long, value_name = "CODE", default_value = "", hide_default_value = true)]
     code: String,
 
-    /// When it came, such as 2026-11-22T10:00:00Z [default: now].
+    /// When the response arrived, such as 2026-11-22T10:00:00Z [default: now].
     #[arg(long, value_name = "INSTANT")]
     at: Option<Timestamp>,
 
@@ -47,7 +48,7 @@ pub fn run(output: Output, args: Args) -> Result<(), Failure> {
     };
     let bytes = to_utf8(bytes);
     let Printed { status, headers, body } = printed(&bytes).ok_or_else(|| {
-        Failure::with(Code::Usage, "the answer does not begin with a status line such as HTTP/1.1 429")
+        Failure::with(Code::Usage, "the response does not begin with a status line such as HTTP/1.1 429")
             .advise("`curl --include` or `curl --head` prints one.")
     })?;
     let at = args.at.unwrap_or_else(Timestamp::now);

@@ -24,11 +24,11 @@ use super::{
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The file (TOML); `-` reads standard input.
+    /// The file (TOML) that defines the resources; `-` reads standard input.
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
 
-    /// Show what would change, and change nothing.
+    /// Show what would change, without changing anything.
     #[arg(long)]
     dry_run: bool,
 
@@ -62,9 +62,9 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<(), Fail
     if !args.dry_run {
         for plan in &plans {
             plan.carry_out(client).await.map_err(|error| {
-                Failure::from(error)
-                    .about(&plan.resource().name)
-                    .advise("Run it again when this is mended: what is done already stays done.")
+                Failure::from(error).about(&plan.resource().name).advise(
+                    "Fix this and run the command again. Changes that were already applied stay in place.",
+                )
             })?;
         }
     }

@@ -19,15 +19,15 @@ pub struct Pausing {
     /// The resource, such as salesforce/acme.
     name: String,
 
-    /// Only this key of it.
+    /// Pause only this key.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     key: String,
 
-    /// For so long [default: until it is resumed].
+    /// How long to pause [default: until you resume].
     #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
     lasts: Option<Duration>,
 
-    /// Why: denials show it.
+    /// The reason for the pause, shown in denials.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
 }
@@ -37,7 +37,7 @@ pub struct Resumption {
     /// The resource.
     name: String,
 
-    /// Only this key of it, also if an operator paused it.
+    /// Resume only this key, even if an operator paused it.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     key: String,
 }
@@ -47,21 +47,21 @@ pub struct KeyChange {
     /// The resource.
     name: String,
 
-    /// One of its keys.
+    /// One of the resource's keys.
     key: String,
 
-    /// What becomes of it.
+    /// The key's new state.
     #[arg(value_enum)]
     state: State,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum State {
-    /// Permits take it.
+    /// New permits can use the key.
     Active,
-    /// No new permit takes it; those that have it finish.
+    /// New permits do not use the key; existing permits can finish.
     Draining,
-    /// No new permit takes it, and those that have it are not renewed.
+    /// New permits do not use the key, and existing permits cannot be renewed.
     Disabled,
 }
 

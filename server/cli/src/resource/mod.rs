@@ -25,37 +25,37 @@ use super::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Shows a resource's definition, in the form that `apply` takes.
+    /// Shows a resource's definition, in the format that `apply` reads.
     Get {
-        /// Its name, such as salesforce/acme.
+        /// The resource, such as salesforce/acme.
         name: String,
     },
-    /// Lists the resources and how they are, those that are worst off first.
+    /// Lists the resources and their status. Resources that need attention come first.
     List {
-        /// Only names that begin with this.
+        /// List only names that start with this prefix.
         #[arg(long, default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// Creates and updates resources as a file defines them; what is not in the file stays as it is.
+    /// Creates and updates the resources defined in a file. Other resources stay unchanged.
     Apply(apply::Args),
-    /// Removes a resource, the state of its limits and its permits. To create it again is the explicit reset.
+    /// Deletes a resource, the state of its limits and its permits. To reset a resource, delete it and create it again.
     Delete {
-        /// Its name.
+        /// The resource.
         name: String,
-        /// Only if it is still of this generation.
+        /// Delete the resource only if it still has this generation.
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         generation: u64,
     },
-    /// Grants nothing on a resource, or with one of its keys, for a while. What was granted before goes on.
+    /// Stops granting permits for a resource, or for one of its keys. Existing permits stay valid.
     Pause(availability::Pausing),
-    /// Ends the pause of a resource or of one of its keys, and what came of the vendor's answers: waits, circuits, paces, tightened
-    /// limits. Without a key of all keys, too: of these only the pauses that operators ordered stay.
+    /// Ends the pause of a resource or key, and clears the effects of vendor responses: waits, open circuits, reduced rates and
+    /// tightened limits. Without a key, it resumes all keys too, except those that an operator paused.
     Resume(availability::Resumption),
-    /// Takes a key out of use, or back into it.
+    /// Drains, disables or reactivates a key.
     Key(availability::KeyChange),
-    /// Shows what is used and what is left of each limit, who holds which slot, what is paused, and how the vendor is doing.
+    /// Shows the usage of each limit, the holders of slots, pauses and the vendor's health.
     Usage(usage::Args),
-    /// Says why permits are granted or not: what is in the way, until when, and what can be done.
+    /// Explains why permits are granted or denied: what blocks them, until when, and what you can do.
     Why(why::Args),
 }
 

@@ -27,9 +27,9 @@ pub fn on_renames(from: &Resource, to: &Resource) -> Vec<String> {
     let remark = |(old, new, difference)| {
         let advice = match difference {
             None => format!("if it was called {old}, add renamed_from = \"{old}\""),
-            Some(what) => format!("it cannot take over the use of {old}, which has another {what}"),
+            Some(what) => format!("it cannot take over the usage of {old}, which has a different {what}"),
         };
-        format!("{} {new}: begins without use; {advice}", to.name)
+        format!("{} {new}: starts with no usage; {advice}", to.name)
     };
     old.doubtful_renames(&new).into_iter().map(remark).collect()
 }
@@ -41,7 +41,7 @@ fn on_window(limit: &Limit) -> Option<String> {
     let length = duration::wire(window.period);
     match seconds / DAY {
         28..=31 => Some(format!(
-            "windows of {length} begin on another day each month; anchor = \"month\" follows the calendar"
+            "windows of {length} begin on a different day each month; anchor = \"month\" follows the calendar"
         )),
         days if days > 0 && seconds % (7 * DAY) == 0 => Some(format!(
             "windows of {length} begin on a Thursday, 00:00 UTC; anchor = \"week\" begins them on a day of your choice"
@@ -60,8 +60,8 @@ fn on_bucket(resource: &Resource, limit: &Limit) -> Option<String> {
     let refills_meanwhile = tolerance.as_nanos() * u128::from(bucket.refill_amount) >= period.as_nanos();
     (refills_meanwhile && room_ms < tolerance.min(USUAL_DELAY).as_millis()).then(|| {
         format!(
-            "has room only for calls that are {room_ms}ms late; a vendor whose bucket is just as small can refuse later ones, \
-             so define a lower rate than it allows"
+            "tolerates only calls that are up to {room_ms}ms late; a vendor with the same bucket size can refuse later calls, \
+             so define a lower rate than the vendor allows"
         )
     })
 }
@@ -86,7 +86,8 @@ mod tests {
     #[test]
     fn a_bucket_without_room_for_late_calls_is_named() {
         assert!(
-            remarks(&bucket("a", 10, 100))[0].starts_with("r a: has room only for calls that are 45ms late")
+            remarks(&bucket("a", 10, 100))[0]
+                .starts_with("r a: tolerates only calls that are up to 45ms late")
         );
         assert_eq!(remarks(&bucket("a", 40, 80)), [""; 0]);
         assert_eq!(remarks(&bucket("a", 1, 1)), [""; 0]);
@@ -95,9 +96,9 @@ mod tests {
     #[test]
     fn a_limit_that_replaces_another_and_begins_without_use_is_named() {
         let (old, slots) = (bucket("a", 10, 1), resource("name = 'b'\nkind = 'concurrency'\nslots = 1"));
-        let advice = "r b: begins without use; if it was called a, add renamed_from = \"a\"";
+        let advice = "r b: starts with no usage; if it was called a, add renamed_from = \"a\"";
         assert_eq!(on_renames(&old, &bucket("b", 20, 1)), [advice]);
-        assert!(on_renames(&old, &slots)[0].ends_with("the use of a, which has another kind"));
+        assert!(on_renames(&old, &slots)[0].ends_with("the usage of a, which has a different kind"));
         assert_eq!(on_renames(&old, &bucket("b", 10, 1)), [""; 0]);
         assert_eq!(on_renames(&old, &bucket("a", 20, 1)), [""; 0]);
     }

@@ -19,11 +19,11 @@ pub struct Args {
     /// The resource, such as salesforce/acme.
     name: String,
 
-    /// Only this key, consumer or subject of scoped limits.
+    /// Show only this key, consumer or subject of scoped limits.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     scope_value: String,
 
-    /// At most so many keys, consumers or subjects of each limit, those with the least left first: 1 to 1,000.
+    /// How many keys, consumers or subjects to show for each limit: 1 to 1,000. Those with the least room come first.
     #[arg(long, value_name = "NUMBER", default_value_t = 20)]
     max_scope_values: u32,
 }

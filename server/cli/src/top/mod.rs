@@ -24,11 +24,11 @@ use super::{Failure, Output, duration};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Only resources whose names begin with this.
+    /// Show only resources whose names start with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
 
-    /// How often the figures are read anew.
+    /// The refresh interval.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration::parse)]
     every: Duration,
 }

@@ -87,7 +87,7 @@ impl Screen {
             let block = Block::new().borders(Borders::TOP).title(row.name.as_str().bold());
             frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }).block(block), sentences);
         }
-        frame.render_widget(Line::raw("↑ ↓ choose   q ends").dim(), keys);
+        frame.render_widget(Line::raw("↑ ↓ select   q quit").dim(), keys);
     }
 
     fn summary(&self) -> Line<'_> {

@@ -200,7 +200,7 @@ fn each_fault_names_its_line_and_key() {
         (
             "limit = \"rolling\"",
             "limit = \"roling\"",
-            "resource[0].budget[0].share[0].limit: `roling` is no limit",
+            "resource[0].budget[0].share[0].limit: `roling` is not a limit",
         ),
         (
             "\"18:30\"",

@@ -33,10 +33,14 @@ impl Resource {
         for (index, budget) in self.budgets.iter().enumerate() {
             let path = format!("budgets[{index}]");
             if !names.insert(&budget.name) {
-                check.fails(&path, "name", format!("`{}` names another budget already", budget.name));
+                check.fails(
+                    &path,
+                    "name",
+                    format!("`{}` is already the name of another budget", budget.name),
+                );
             }
             if budget.unbudgeted && self.budgets[..index].iter().any(|other| other.unbudgeted) {
-                check.fails(&path, "unbudgeted", "another budget is for those that nobody budgeted already");
+                check.fails(&path, "unbudgeted", "another budget already sets `unbudgeted`");
             }
             budget.check(&path, check);
             self.check_shares(budget, &path, &mut reserved, check);
@@ -62,15 +66,18 @@ impl Resource {
         for (index, share) in budget.shares.iter().enumerate() {
             let path = format!("{path}.shares[{index}]");
             if budget.shares[..index].iter().any(|other| other.limit == share.limit) {
-                check.fails(&path, "limit", format!("`{}` has a share here already", share.limit));
+                check.fails(&path, "limit", format!("`{}` already has a share in this budget", share.limit));
             }
             share.check(&path, check);
             let Some(limit) = self.limits.iter().find(|limit| limit.name == share.limit) else {
-                check.fails(&path, "limit", format!("`{}` is no limit of the resource", share.limit));
+                check.fails(&path, "limit", format!("`{}` is not a limit of the resource", share.limit));
                 continue;
             };
             if matches!(limit.scope, Scope::Consumer | Scope::Subject) {
-                let problem = format!("`{}` counts each consumer or subject by itself", limit.name);
+                let problem = format!(
+                    "`{}` counts each consumer or subject separately, so budgets cannot share it",
+                    limit.name
+                );
                 check.fails(&path, "limit", problem);
             }
             share.check_amounts(&path, &limit.kind, check);
@@ -92,7 +99,7 @@ impl Budget {
                 check.fails(
                     path,
                     "consumers",
-                    "must be empty: `unbudgeted` is for all that no patterns match",
+                    "must be empty: `unbudgeted` covers all consumers that match no other budget",
                 );
             }
             true => {}
@@ -127,7 +134,7 @@ impl BudgetShare {
             check.fails(
                 path,
                 "reserve_percent",
-                "must be 0 for a leaky bucket, which has nothing to set aside",
+                "must be 0 for a leaky bucket, which has no capacity to reserve",
             );
         }
         for (field, percent) in

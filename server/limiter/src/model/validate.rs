@@ -60,7 +60,7 @@ impl Resource {
         for (index, limit) in self.limits.iter().enumerate() {
             let path = format!("limits[{index}]");
             if !names.insert(&limit.name) {
-                check.fails(&path, "name", format!("`{}` names another limit already", limit.name));
+                check.fails(&path, "name", format!("`{}` is already the name of another limit", limit.name));
             }
             limit.check(&path, check);
             if limit.scope == Scope::Key && self.keys.is_empty() {
@@ -77,7 +77,7 @@ impl Resource {
             if key.is_empty() {
                 check.fails(&path, "", "must not be empty");
             } else if !keys.insert(key) {
-                check.fails(&path, "", format!("`{key}` is listed already"));
+                check.fails(&path, "", format!("`{key}` is already listed"));
             }
         }
     }
@@ -94,7 +94,13 @@ impl Resource {
     }
 
     fn check_spans(&self, check: &mut Check) {
-        check.range("dispatch_tolerance", "", self.dispatch_tolerance, Nanos::ZERO, Self::MAX_DISPATCH_TOLERANCE);
+        check.range(
+            "dispatch_tolerance",
+            "",
+            self.dispatch_tolerance,
+            Nanos::ZERO,
+            Self::MAX_DISPATCH_TOLERANCE,
+        );
         check.range("settle_within", "", self.settle_within, Nanos::ZERO, Self::MAX_SETTLE_WITHIN);
         // With a skew of at most a quarter of the period, a call can then arrive in at most two windows. Counters track
         // only two.

@@ -12,7 +12,7 @@ pub enum DataDirError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
     /// Another process uses it.
@@ -26,9 +26,9 @@ pub enum DataDirError {
     ForeignCluster {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The owner that the directory records.
         found: String,
-        /// Whose it should be.
+        /// The owner that the configuration names.
         expected: String,
     },
     /// It belongs to another node.
@@ -36,13 +36,13 @@ pub enum DataDirError {
     ForeignNode {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The owner that the directory records.
         found: NodeId,
-        /// Whose it should be.
+        /// The owner that the configuration names.
         expected: NodeId,
     },
     /// A newer version of Tollgate wrote it.
-    #[error("data_dir {path} has format {found}, and this version knows formats up to {known}: run the newer version", path = path.display())]
+    #[error("data_dir {path} has format {found}, but this version supports only formats up to {known}: run the newer version", path = path.display())]
     NewerFormat {
         /// The directory.
         path: PathBuf,
@@ -51,15 +51,15 @@ pub enum DataDirError {
         /// The newest that this version knows.
         known: u32,
     },
-    /// It holds files, and none that says whose they are.
-    #[error("data_dir {path} is not empty and has no {identity}: it is no data directory of Tollgate; choose another one", path = path.display())]
+    /// It holds files, but no identity file.
+    #[error("data_dir {path} is not empty and has no {identity}: it is not a Tollgate data directory; choose another one", path = path.display())]
     NotOurs {
         /// The directory.
         path: PathBuf,
         /// The name of that file.
         identity: &'static str,
     },
-    /// The file that says whose it is cannot be understood.
+    /// The identity file cannot be parsed.
     #[error("{path} is damaged: {reason}; restore it, or remove this member and add it under a new id", path = path.display())]
     Damaged {
         /// The file.

@@ -11,12 +11,10 @@ use crate::members::NodeId;
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     /// A write or an fsync failed. It is never tried again: see [`crate::storage`].
-    #[error(
-        "the log cannot be written: {0}; this node stops, and recovers by restarting once the disk is well"
-    )]
+    #[error("the log cannot be written: {0}; this node stops; fix the disk and restart the node")]
     LogWrite(String),
     /// A thread cannot be started.
-    #[error("the system refuses this node a thread: {0}")]
+    #[error("cannot start a thread: {0}")]
     NoThread(io::Error),
     /// The log cannot be read.
     #[error("the log in {path} cannot be read: {reason}; if it cannot be restored, remove this member and add it under a new id", path = path.display())]
@@ -27,7 +25,7 @@ pub enum Fatal {
         reason: String,
     },
     /// The log was read, and is empty where it was not before.
-    #[error("the log in {path} is gone, and with it what this node acknowledged: remove this member and add it under a new id with an empty data_dir", path = path.display())]
+    #[error("the log in {path} is gone, including entries that this node acknowledged: remove this member and add it under a new id with an empty data_dir", path = path.display())]
     LostLog {
         /// Its directory.
         path: PathBuf,
@@ -35,14 +33,14 @@ pub enum Fatal {
     /// The data directory cannot be written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The log was read, and makes no sense.
+    /// The log is readable but inconsistent.
     #[error(
         "the log of this node is damaged: {0}; if it cannot be restored, remove this member and add it under a new id"
     )]
     BrokenLog(String),
-    /// The snapshot was read, and makes no sense.
+    /// The snapshot is readable but cannot be decoded.
     #[error(
-        "the snapshot of this node at entry {index} cannot be understood: {reason}; if a newer version wrote it, run that one; otherwise remove this member and add it under a new id"
+        "the snapshot of this node at entry {index} cannot be decoded: {reason}; if a newer version wrote it, run that version; otherwise remove this member and add it under a new id"
     )]
     BrokenSnapshot {
         /// The last entry that it should contain.
@@ -55,7 +53,7 @@ pub enum Fatal {
     SnapshotWrite {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
     /// A snapshot cannot be read.
@@ -66,9 +64,9 @@ pub enum Fatal {
         /// What is wrong with it.
         reason: String,
     },
-    /// A committed entry cannot be understood: a newer version wrote it.
+    /// A committed entry cannot be decoded: a newer version wrote it.
     #[error(
-        "log entry {index} cannot be understood ({reason}): a newer version of Tollgate wrote it; upgrade this node"
+        "log entry {index} cannot be decoded ({reason}): a newer version of Tollgate wrote it; upgrade this node"
     )]
     UnknownEntry {
         /// Which.
@@ -78,7 +76,7 @@ pub enum Fatal {
     },
     /// The state of this node differs from the leader's.
     #[error(
-        "the state of this node differs from that of leader {leader} at log entry {index} (digest {ours:016x}, not {theirs:016x}): it stops rather than grant what is not free; remove it, and add it under a new id, with join = true and an empty data_dir, as it must be if its file had a list of members when it was added; or, if all nodes are new and were founded with different lists, make those the same and begin anew; otherwise report this as a bug"
+        "the state of this node differs from that of leader {leader} at log entry {index} (digest {ours:016x}, not {theirs:016x}), so it stops to avoid exceeding a limit. Remove this member and add it under a new id, with join = true and an empty data_dir. One known cause is adding a node whose configuration lists members. Another is creating a new cluster with different member lists: in that case, make the lists identical and start all nodes with empty data directories. If neither applies, report this as a bug"
     )]
     Diverged {
         /// The leader, whose state counts as the right one.
@@ -104,10 +102,10 @@ pub enum Fatal {
     },
     /// This node is not part of the cluster any more.
     #[error(
-        "this node was removed from the cluster; its data directory can be deleted, and its id {0} is never used again"
+        "this node was removed from the cluster; you can delete its data directory, and you cannot reuse its id {0}"
     )]
     Removed(NodeId),
-    /// The replication library refused what it should not.
+    /// The Raft library returned an unexpected error.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
     /// The thread that writes the log is gone.

@@ -18,11 +18,11 @@ pub struct Args {
     #[command(flatten)]
     what: tollgate_demo::Args,
 
-    /// The first of the ports for the three nodes; the last is 22 higher.
+    /// The first port of the three nodes. They use ports up to PORT+22.
     #[arg(long, value_name = "PORT", default_value_t = 7700, value_parser = clap::value_parser!(u16).range(1..=65_513))]
     base_port: u16,
 
-    /// The form of the answer.
+    /// The output format.
     #[arg(long, value_name = "FORM", value_enum, default_value_t)]
     output: Output,
 }
@@ -55,7 +55,7 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
 async fn show(layout: &Layout, plan: Plan) -> Result<Comparison, Failure> {
     let style = ProgressStyle::with_template("{msg}").expect("the template is correct");
     let live = ProgressBar::new_spinner().with_style(style);
-    live.set_message("three nodes start …");
+    live.set_message("starting three nodes …");
     let client = Client::connect(layout.ids().map(|id| layout.client_address(id)))?;
     healthy(&client).await?;
     let watch = |comparison: &Comparison| live.set_message(text::text(&plan, comparison));

@@ -36,16 +36,15 @@ pub struct Args {
     #[arg(long, value_name = "DIR", default_value = ".tollgate")]
     data_dir: PathBuf,
 
-    /// The first node's port for clients; the next two are for its peers and for HTTP, and the other nodes' are 10 and 20
-    /// higher.
+    /// The first node's client port. Its peer and HTTP ports are the next two. The other nodes' ports are 10 and 20 higher.
     #[arg(long, value_name = "PORT", default_value_t = 7600, value_parser = clap::value_parser!(u16).range(1..=65_513))]
     base_port: u16,
 
-    /// Begin anew: delete the data of an earlier run.
+    /// Delete the data of an earlier run before starting.
     #[arg(long)]
     fresh: bool,
 
-    /// Use TLS between nodes and for clients, with certificates that are made now.
+    /// Use TLS between nodes and for clients, with newly generated certificates.
     #[arg(long)]
     tls: bool,
 
@@ -92,7 +91,9 @@ async fn serve(layout: &Layout, nodes: &mut Vec<Node>, client: &Client) -> Resul
         print(&format!("node {} {how}. Start it again with:\n  {restart}", node.id))?;
         tokio::spawn(announce_leader(client.clone(), node.id));
     }
-    Err(Failure::new("all nodes that this command started have ended; what was started again runs on"))
+    Err(Failure::new(
+        "all nodes that this command started have exited; nodes that you restarted keep running",
+    ))
 }
 
 /// Writes the configurations, unless a cluster runs there. Those of an earlier run stay, with its data, if they say the same.
@@ -102,8 +103,8 @@ pub(super) fn prepare(layout: &Layout, fresh: bool) -> Result<(), Failure> {
     };
     if let Some(id) = layout.ids().find(|id| is_in_use(&layout.data(*id))) {
         let data = layout.data(id);
-        return Err(Failure::new(format!("a cluster runs on {}", data.display()))
-            .advise("Stop it first, or give this one a --base-port and a --data-dir of its own."));
+        return Err(Failure::new(format!("a cluster is already running in {}", data.display()))
+            .advise("Stop it first, or use a different --base-port and --data-dir."));
     }
     refuse_taken_ports(layout)?;
     if fresh {
@@ -114,9 +115,8 @@ pub(super) fn prepare(layout: &Layout, fresh: bool) -> Result<(), Failure> {
     let foreign = |&id: &NodeId| layout.data(id).exists() && found(id) != Some(layout.configuration_text(id));
     if let Some(id) = layout.ids().find(foreign) {
         let data = layout.data(id);
-        return Err(Failure::new(format!("{} is of a cluster with other settings", data.display())).advise(
-            "Use the --base-port and --data-dir of then, or --fresh to delete the data of that cluster.",
-        ));
+        return Err(Failure::new(format!("{} belongs to a cluster with different settings", data.display()))
+            .advise("Use that cluster's --base-port and --data-dir, or --fresh to delete its data."));
     }
     if layout.tls {
         layout.make_certificates()?;
@@ -134,7 +134,7 @@ fn refuse_taken_ports(layout: &Layout) -> Result<(), Failure> {
     for address in layout.addresses() {
         TcpListener::bind(&address).map_err(|error| {
             Failure::new(format!("cannot listen on {address}: {error}")).advise(
-                "Stop what has the port, perhaps another cluster, or choose a --base-port and a --data-dir of its own.",
+                "Stop the process that uses the port, perhaps another cluster, or use a different --base-port and --data-dir.",
             )
         })?;
     }
@@ -156,7 +156,7 @@ pub(super) async fn healthy(client: &Client) -> Result<GetClusterResponse, Failu
     };
     timeout(START_PATIENCE, wait).await.map_err(|_| {
         let patience = duration::human(START_PATIENCE);
-        Failure::new(format!("the nodes found no leader within {patience}; their logs say more"))
+        Failure::new(format!("the nodes elected no leader within {patience}; see their logs"))
     })
 }
 

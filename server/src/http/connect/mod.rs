@@ -44,7 +44,7 @@ pub fn refused(headers: &HeaderMap, status: &Status) -> Response {
 async fn answer(State(state): State<SharedState>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if head.method != Method::POST {
-        let problem = format!("{} is not for calls: send a POST", head.method);
+        let problem = format!("{} is not supported: send a POST", head.method);
         return unsupported(StatusCode::METHOD_NOT_ALLOWED, problem, header::ALLOW, "POST");
     }
     let Some(method) = method(head.uri.path()) else {

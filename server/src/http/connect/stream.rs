@@ -46,7 +46,7 @@ pub async fn call(
 ) -> Response {
     if head.version < Version::HTTP_2 {
         let problem =
-            format!("{} is a stream, which needs HTTP/2: use it, or make single calls", method.name());
+            format!("{} is a stream and needs HTTP/2: use HTTP/2, or make unary calls", method.name());
         return error::response_with(StatusCode::HTTP_VERSION_NOT_SUPPORTED, &Status::unimplemented(problem));
     }
     let calls = requests(Messages::new(Body::new(body), MESSAGE_BYTES_MAX, codec, method.input()));
@@ -95,9 +95,8 @@ fn responses(answers: Messages) -> impl Stream<Item = Result<Frame<Bytes>, Statu
                 Ok(message) => return Some((Ok(Frame::data(rpc::enveloped(0, &message))), Some(answers))),
                 Err(status) => status,
             },
-            Ok(Part::End(trailers)) => {
-                Status::from_header_map(&trailers).unwrap_or_else(|| Status::unknown("the stream broke off"))
-            }
+            Ok(Part::End(trailers)) => Status::from_header_map(&trailers)
+                .unwrap_or_else(|| Status::unknown("the stream ended unexpectedly")),
             Err(status) => status,
         };
         Some((Ok(Frame::data(last(&status))), None))
@@ -142,7 +141,7 @@ impl Messages {
                 Some(Ok(data)) => self.received.extend_from_slice(&data),
                 Some(Err(frame)) => return Ok(Part::End(frame.into_trailers().unwrap_or_default())),
                 None if self.received.is_empty() => return Ok(Part::End(HeaderMap::new())),
-                None => return Err(invalid("ends before its length")),
+                None => return Err(invalid("is shorter than its declared length")),
             }
         }
     }

@@ -6,8 +6,8 @@
 use prost_reflect::FieldDescriptor;
 use tollgate_limiter::{
     Budget, CallResult, CircuitBreaker, CoalesceKey, Concurrency, Description, FeedbackRules, GivenRequestId,
-    KnownOperations, LEASE_MAX, LEASE_MIN, Label, Limit, MAX_ALTERNATIVES, MAX_AMOUNT, NANOS_PER_SECOND, Nanos,
-    PERIOD_MAX, PERIOD_MIN, Pause, Resource, ResultBytes, SlidingWindow, VendorAnswer,
+    KnownOperations, LEASE_MAX, LEASE_MIN, Label, Limit, MAX_ALTERNATIVES, MAX_AMOUNT, NANOS_PER_SECOND,
+    Nanos, PERIOD_MAX, PERIOD_MIN, Pause, Resource, ResultBytes, SlidingWindow, VendorAnswer,
 };
 use tollgate_vendors::preset::BODY_BYTES_MAX;
 

@@ -1,13 +1,14 @@
 //! The schema of a request: the fields of the message, with the comments of the `.proto` files.
 
-use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{
+    DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor,
+};
 use serde_json::{Map, Value, json};
 
 use super::{
     bounds::{self, Bounds},
     comments::comment,
-    lenient,
-    rules,
+    lenient, rules,
 };
 use crate::http::{
     descriptors::method_in,

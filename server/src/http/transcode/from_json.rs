@@ -39,7 +39,7 @@ impl<'de> Visitor<'de> for Fields<'_> {
             let value = Value { number: *number, kind, shape: *shape, protobuf: self.protobuf };
             if entries.next_value_seed(value)? {
                 if given & field.excludes != 0 {
-                    return Err(A::Error::custom("only one of these can be given"));
+                    return Err(A::Error::custom("only one field of a oneof can be set"));
                 }
                 given |= field.bit;
             }
@@ -190,7 +190,7 @@ impl<'de> Visitor<'de> for Value<'_> {
 }
 
 fn check_entry<E: Error>(is_given: bool) -> Result<(), E> {
-    if is_given { Ok(()) } else { Err(E::custom("null is no entry")) }
+    if is_given { Ok(()) } else { Err(E::custom("an entry must not be null")) }
 }
 
 /// Appends what `write` does as the value of a field that has its length before it.

@@ -128,5 +128,5 @@ fn print(json: &mut Vec<u8>, value: impl Display) {
 /// The next value that has its length before it.
 fn take<'b>(protobuf: &mut &'b [u8]) -> Result<&'b [u8], BoxError> {
     let length = prost::decode_length_delimiter(&mut *protobuf)?;
-    protobuf.split_off(..length).ok_or_else(|| "a value ends before its length".into())
+    protobuf.split_off(..length).ok_or_else(|| "a value is shorter than its declared length".into())
 }

@@ -97,7 +97,7 @@ impl Templates for Presets {
         match self.select(name) {
             Ok((preset, plan)) => Ok(Box::new(Selected { preset, plan })),
             Err(problem) if self.has_vendor_of(name) => Err(problem),
-            Err(problem) => Err(format!("{problem} (for one of your own add --preset-file FILE)")),
+            Err(problem) => Err(format!("{problem} (to use your own, add --preset-file FILE)")),
         }
     }
 }

@@ -368,7 +368,7 @@ fn what_a_resource_gets_wrong_is_told_with_its_line() {
     for (lines, expected) in [
         (
             "preset = \"hubspt\"",
-            "line 3: resource[0].preset: `hubspt` is not known here; did you mean `hubspot`? (for one of your own add --preset-file FILE)",
+            "line 3: resource[0].preset: `hubspt` is not known here; did you mean `hubspot`? (to use your own, add --preset-file FILE)",
         ),
         (
             "preset = \"hubspot:profesional\"",
@@ -397,7 +397,7 @@ fn what_a_resource_gets_wrong_is_told_with_its_line() {
         ),
         (
             "preset = \"acme:large\"\n[[resource.limit]]\nname = \"search\"\nslots = 3\n[[resource.limit]]\nname = \"search\"\nkind = \"concurrency\"\nslots = 4",
-            "`search` names another limit already",
+            "`search` is already the name of another limit",
         ),
     ] {
         let faults = resource(lines).unwrap_err();
