@@ -75,9 +75,9 @@ impl Port {
         let address = listener.local_addr().unwrap().to_string();
         let (_, health) = tonic_health::server::health_reporter();
         let tls = Some(live.clone());
-        let never = std::future::pending();
+        let (listener, never) = (listener.into_std().unwrap(), CancellationToken::new());
         let serving =
-            ports::serve(ports::CLIENTS, listener, tls, Routes::new(health), Counter::default(), never);
+            ports::serve(ports::CLIENTS, listener, tls, Routes::new(health), Threads::current(), Counter::default(), never);
         let served = AbortOnDropHandle::new(tokio::spawn(async { serving.await.unwrap() }));
         Port { address, files, live, metrics, _tasks: [watch, served] }
     }
@@ -218,12 +218,12 @@ async fn the_port_for_nodes_refuses_clients_of_the_same_authority() {
     write(port.files.path(), &node(2));
     let problem = port.live.read_again().err().unwrap().to_string();
     assert!(
-        problem.contains("is for node-2.prod.tollgate, and other nodes expect node-1.prod.tollgate"),
+        problem.contains("is for node-2.prod.tollgate, but other nodes expect node-1.prod.tollgate"),
         "{problem}"
     );
     let ended = ours.issue(vec![peer::name_of("prod", 1)], Usage::Node, days(-2, -1)).unwrap();
     write(port.files.path(), &ended);
-    assert!(port.live.read_again().err().unwrap().to_string().contains("has ended already"));
+    assert!(port.live.read_again().err().unwrap().to_string().contains("has already expired"));
     write(port.files.path(), &node(1));
     assert!(port.live.read_again().unwrap().is_some());
 }
@@ -238,11 +238,11 @@ async fn new_files_are_used_and_what_cannot_be_used_changes_nothing() {
     let renewed = issue(&next, "localhost", Usage::Server);
     fs::write(port.files.path().join("certificate.pem"), &renewed.certificate).unwrap();
     let problem = port.live.read_again().err().unwrap().to_string();
-    assert!(problem.contains("key.pem: does not go with the certificate"), "{problem}");
+    assert!(problem.contains("key.pem: does not match the certificate"), "{problem}");
     fs::remove_file(port.files.path().join("key.pem")).unwrap();
     assert!(port.live.read_again().err().unwrap().to_string().contains("key.pem: No such file"));
     fs::write(port.files.path().join("key.pem"), "nothing").unwrap();
-    assert!(port.live.read_again().err().unwrap().to_string().contains("has no private key"));
+    assert!(port.live.read_again().err().unwrap().to_string().contains("has no readable private key"));
     port.call(Some(trusting(&ours))).await.unwrap();
 
     write(port.files.path(), &renewed);

@@ -1,4 +1,4 @@
-//! The rules of a resource's budgets and of its queue. See `validate.rs`.
+//! Validates the budgets and the queue settings of a resource. See `validate.rs`.
 
 use std::{collections::BTreeMap, collections::BTreeSet};
 
@@ -8,19 +8,23 @@ use super::{
 };
 
 impl Budget {
-    /// Patterns of a budget's consumers.
+    /// The most consumer patterns of a budget.
     pub const MAX_CONSUMERS: usize = 32;
     /// The greatest weight.
     pub const MAX_WEIGHT: u32 = 1_000;
-    /// Hours of a budget's schedule.
+    /// The most entries of a budget's schedule.
     pub const MAX_HOURS: usize = 32;
 }
 
 impl Resource {
-    /// Budgets of a resource. Each request is checked against the reserves of all of them.
+    /// The most budgets of a resource. Each request is checked against the reserves of all of them.
     pub const MAX_BUDGETS: usize = 32;
     /// The greatest `max_waiters`.
     pub const MAX_WAITERS: u32 = 200_000;
+    /// The shortest `ageing`.
+    pub const MIN_AGEING: Nanos = Nanos::from_secs(1);
+    /// The longest `ageing`.
+    pub const MAX_AGEING: Nanos = Nanos::from_secs(3600);
 
     pub(super) fn check_budgets(&self, check: &mut Check) {
         check.range("budgets", "", self.budgets.len(), 0, Self::MAX_BUDGETS);
@@ -29,10 +33,14 @@ impl Resource {
         for (index, budget) in self.budgets.iter().enumerate() {
             let path = format!("budgets[{index}]");
             if !names.insert(&budget.name) {
-                check.fails(&path, "name", format!("`{}` names another budget already", budget.name));
+                check.fails(
+                    &path,
+                    "name",
+                    format!("`{}` is already the name of another budget", budget.name),
+                );
             }
             if budget.unbudgeted && self.budgets[..index].iter().any(|other| other.unbudgeted) {
-                check.fails(&path, "unbudgeted", "another budget is for those that nobody budgeted already");
+                check.fails(&path, "unbudgeted", "another budget already sets `unbudgeted`");
             }
             budget.check(&path, check);
             self.check_shares(budget, &path, &mut reserved, check);
@@ -44,7 +52,7 @@ impl Resource {
         check.range("max_waiters", "", queueing.max_waiters, 1, Self::MAX_WAITERS);
         let most = queueing.max_waiters.max(1);
         check.range_among("max_waiters_per_consumer", "", queueing.max_waiters_per_consumer, 1, most);
-        check.range("ageing", "", queueing.ageing, Nanos::from_secs(1), Nanos::from_secs(3600));
+        check.range("ageing", "", queueing.ageing, Self::MIN_AGEING, Self::MAX_AGEING);
     }
 
     /// `reserved` is what the budgets so far reserve of each limit.
@@ -58,15 +66,18 @@ impl Resource {
         for (index, share) in budget.shares.iter().enumerate() {
             let path = format!("{path}.shares[{index}]");
             if budget.shares[..index].iter().any(|other| other.limit == share.limit) {
-                check.fails(&path, "limit", format!("`{}` has a share here already", share.limit));
+                check.fails(&path, "limit", format!("`{}` already has a share in this budget", share.limit));
             }
             share.check(&path, check);
             let Some(limit) = self.limits.iter().find(|limit| limit.name == share.limit) else {
-                check.fails(&path, "limit", format!("`{}` is no limit of the resource", share.limit));
+                check.fails(&path, "limit", format!("`{}` is not a limit of the resource", share.limit));
                 continue;
             };
             if matches!(limit.scope, Scope::Consumer | Scope::Subject) {
-                let problem = format!("`{}` counts each consumer or subject by itself", limit.name);
+                let problem = format!(
+                    "`{}` counts each consumer or subject separately, so budgets cannot share it",
+                    limit.name
+                );
                 check.fails(&path, "limit", problem);
             }
             share.check_amounts(&path, &limit.kind, check);
@@ -88,7 +99,7 @@ impl Budget {
                 check.fails(
                     path,
                     "consumers",
-                    "must be empty: `unbudgeted` is for all that no patterns match",
+                    "must be empty: `unbudgeted` covers all consumers that match no other budget",
                 );
             }
             true => {}
@@ -117,13 +128,13 @@ impl BudgetShare {
         }
     }
 
-    /// What the percentages come to.
+    /// Checks the percentages against the limit's kind and amount.
     fn check_amounts(&self, path: &str, kind: &LimitKind, check: &mut Check) {
         if matches!(kind, LimitKind::LeakyBucket(_)) && self.reserve_percent > 0 {
             check.fails(
                 path,
                 "reserve_percent",
-                "must be 0 for a leaky bucket, which has nothing to set aside",
+                "must be 0 for a leaky bucket, which has no capacity to reserve",
             );
         }
         for (field, percent) in
