@@ -52,33 +52,37 @@ torture MINUTES="10" SEED="" REPORT="target/torture.md":
     cargo build --profile production --workspace --bins
     target/production/torture {{ MINUTES }} --seed "{{ SEED }}" --report {{ REPORT }}
 
-# The whole table: throughput and latency on three fresh nodes, the limiter alone, the idle cluster. With arguments only the first of them: `just bench --only stream` for the rows with that in their name
+# Throughput and latency of three fresh nodes, then the limiter alone and an idle cluster. With arguments, only the nodes: `--only stream`, `--against BINARY`, `--peers`, `--help`
 [positional-arguments]
 bench *ARGS:
     #!/usr/bin/env bash
     set -u
-    cargo build --profile production --workspace --bins || exit
+    [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate || exit
     status=0
-    target/production/standard-table "$@" || status=$?
+    python3 tools/bench/scripts/bench.py "$@" || status=$?
     if [ $# = 0 ]; then
-        # One after the other, each also after one that failed.
+        # Each runs even if the one before it failed.
         {{ quote(just_executable()) }} bench-limiter --max-time 0.5 || status=$?
         {{ quote(just_executable()) }} bench-idle || status=$?
     fi
     exit "$status"
 
+# Processor time of a permit on the ordered thread and on the others, and the throughput that follows for 2 to 16 cores
+bench-cores *ARGS:
+    {{ quote(just_executable()) }} bench --cores {{ ARGS }}
+
 # What one wake-up costs with up to 100,000 that wait, and what each of them takes of memory
 bench-queue *ARGS:
-    cargo bench --profile production --package tollgate-queue --bench wake_up -- {{ ARGS }}
+    cargo bench --package tollgate-queue --bench wake_up -- {{ ARGS }}
 
 # What it costs three real nodes to have up to 100,000 requests wait
 bench-parked:
-    cargo build --profile production
-    TOLLGATE="$PWD/target/production/tollgate" cargo bench --profile test --package tollgate-e2e --bench parked
+    cargo build --release
+    TOLLGATE="$PWD/target/release/tollgate" cargo bench --profile test --package tollgate-e2e --bench parked
 
 # What a decision costs in the limiter alone, without log, network and disk, and what an idle resource takes
 bench-limiter *ARGS:
-    cargo bench --profile production --package tollgate-limiter --bench acquire -- {{ ARGS }}
+    cargo bench --package tollgate-limiter --bench acquire -- {{ ARGS }}
 
 # What one of each thing in the limiter's state takes of memory
 bench-memory:
@@ -86,12 +90,12 @@ bench-memory:
 
 # What a durable write costs in the log, beside the least that any log could do
 bench-log:
-    cargo bench --profile production --package tollgate-replica --bench log
+    cargo bench --package tollgate-replica --bench log
 
 # What three real nodes cost that have nothing to do, 10,000 idle connections too, and how long one takes to come back
 bench-idle:
-    cargo build --profile production --workspace --bins
-    ulimit -n "$(ulimit -Hn)" && TOLLGATE="$PWD/target/production/tollgate" \
+    cargo build --release --workspace --bins
+    ulimit -n "$(ulimit -Hn)" && TOLLGATE="$PWD/target/release/tollgate" \
         cargo bench --profile test --package tollgate-e2e --bench idle
 
 # What a permit costs a program in Python, TypeScript, Go and Rust, beside a plain GET
@@ -108,7 +112,7 @@ bench-shares:
 
 # How fast permits are handed out that were taken in advance
 bench-prefetch:
-    cargo bench --profile production --package tollgate-e2e --bench prefetch
+    cargo bench --package tollgate-e2e --bench prefetch
 
 # Whole clusters under random faults, judged by checkers: a thousand fresh seeds, or one told (`just simulate 7`, `--scenario FILE`, `--help`)
 simulate *ARGS:

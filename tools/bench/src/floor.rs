@@ -91,12 +91,13 @@ impl FloorChild {
     }
 }
 
-/// The child's side: reads the answers from standard input, prints the address at which it listens, and serves until the
-/// input ends, which it does with the process that wrote it.
+/// Runs the floor: reads the answers from standard input, prints its address, and serves until the input ends.
+///
+/// The input is a big-endian `u32` length and a `StreamPermitsResponse` with the answers. `scripts/h2load.py` writes it too.
 ///
 /// # Errors
 ///
-/// When the input is not what [`FloorChild::start`] writes, or no port can be had.
+/// When the input is malformed, or no port is free.
 pub async fn serve_until_parent_ends() -> io::Result<()> {
     let answers = tokio::task::spawn_blocking(read_answers).await.map_err(io::Error::other)??;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -119,22 +120,16 @@ fn read_answers() -> io::Result<Answers> {
 }
 
 /// The service that decides nothing.
-pub struct Floor {
+struct Floor {
     answers: Arc<Answers>,
 }
 
 impl Floor {
-    /// One that gives these answers to whatever it is asked.
-    pub fn new(answers: Answers) -> Floor {
+    fn new(answers: Answers) -> Floor {
         Floor { answers: Arc::new(answers) }
     }
 
-    /// Serves until `stop`.
-    ///
-    /// # Errors
-    ///
-    /// When the listener fails.
-    pub async fn serve(self, listener: TcpListener, stop: impl Future<Output = ()>) -> io::Result<()> {
+    async fn serve(self, listener: TcpListener, stop: impl Future<Output = ()>) -> io::Result<()> {
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         let server = tonic::transport::Server::builder()
             .initial_connection_window_size(WINDOW)

@@ -71,7 +71,7 @@ impl Ratio {
 }
 
 /// The middle one, or what is between the two in the middle; none of none.
-pub fn median(values: &[f64]) -> Option<f64> {
+fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let upper = *sorted.get(sorted.len() / 2)?;

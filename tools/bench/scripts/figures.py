@@ -1,0 +1,61 @@
+"""Ratios of measurements that take turns, and the handling of runs that do not count."""
+
+import sys
+from collections.abc import Callable, Sequence
+from statistics import median
+from typing import NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+# A measurement that fails this often does not fail by chance.
+ATTEMPTS = 3
+
+
+class InvalidRun(Exception):
+    """A run did not measure what it should: calls failed, for example, or the leader changed."""
+
+
+class Ratio(NamedTuple):
+    """The quotients of pairs of measurements. Pairs cancel out changes in the speed of a shared machine."""
+
+    median: float
+    least: float
+    greatest: float
+
+    @staticmethod
+    def of(values: Sequence[float], others: Sequence[float]) -> "Ratio":
+        if not all(others):
+            raise InvalidRun("one side did nothing for a second")
+        quotients = [value / other for value, other in zip(values, others, strict=True)]
+        return Ratio(median(quotients), min(quotients), max(quotients))
+
+    def __str__(self) -> str:
+        return f"**{self.median:.2f}** ({self.least:.2f} to {self.greatest:.2f})"
+
+
+def take_turns(sides: Sequence[Callable[[], T]], rounds: int) -> list[list[T]]:
+    """Measures each side once per round. Returns a list of results for each side."""
+    by_round = [[side() for side in sides] for _ in range(rounds)]
+    return [list(results) for results in zip(*by_round, strict=True)]
+
+
+def with_retries(name: str, measure: Callable[[], T]) -> T:
+    for attempt in range(1, ATTEMPTS):
+        try:
+            return measure()
+        except InvalidRun as error:
+            print(f"{name}: attempt {attempt} of {ATTEMPTS} does not count: {error}", file=sys.stderr)
+    return measure()
+
+
+def print_row(*cells: object) -> None:
+    print("|", " | ".join(" ".join(str(cell).replace("|", "/").split()) for cell in cells), "|", flush=True)
+
+
+def print_head(*cells: str) -> None:
+    print_row(*cells)
+    print("|---" * len(cells) + "|")
+
+
+def verdict(is_met: bool) -> str:
+    return "met" if is_met else "missed"

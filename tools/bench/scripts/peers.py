@@ -1,0 +1,56 @@
+"""Compares Tollgate with throttlecrab, Redis and etcd. The systems take turns, a second each, with the same concurrency."""
+
+import shutil
+from contextlib import ExitStack
+from functools import partial
+from statistics import median
+
+import h2load
+import systems
+from cluster import Server
+from figures import InvalidRun, Ratio, print_head, print_row, take_turns, verdict, with_retries
+from install import Unavailable
+from machine import process_seconds, processor_ticks, stolen_and_idle
+
+PEERS = {"throttlecrab": systems.throttlecrab, "Redis": systems.redis, "etcd": systems.etcd}
+
+# The least ratio of Tollgate's throughput to a peer's, on two cores.
+TARGETS = {"throttlecrab": 0.8}
+
+
+def compare(server: Server, rounds: int) -> int:
+    if not h2load.PROGRAM:
+        raise InvalidRun(h2load.MISSING)
+    directory = server.data_dir.with_name("peers")
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    with ExitStack() as stack:
+        running = {"Tollgate": systems.tollgate(stack, server)}
+        for name, start in PEERS.items():
+            try:
+                running[name] = start(stack, directory.resolve())
+            except (Unavailable, InvalidRun, OSError) as error:
+                print(f"{name} is left out: {error}\n")
+        sides = [partial(with_retries, name, partial(turn, system)) for name, system in running.items()]
+        take_turns(sides, 1)  # Warms up.
+        before = processor_ticks()
+        results = take_turns(sides, rounds)
+        shares = stolen_and_idle(before)
+
+    print_head("system", "", "calls a second", "Tollgate / system", "target", "processor time a call, receiving node")
+    ours = [rate for rate, _ in results[0]]
+    for (name, system), turns in zip(running.items(), results, strict=True):
+        rates, costs = zip(*turns, strict=True)
+        ratio = Ratio.of(ours, rates)
+        target = f"≥ {TARGETS[name]}: {verdict(ratio.median >= TARGETS[name])}" if name in TARGETS else ""
+        cost = f"{median(costs) * 1e6:.1f} µs"
+        print_row(name, system.description, f"{median(rates):,.0f}", ratio if name in PEERS else "", target, cost)
+    print(f"\n{h2load.CONNECTIONS} connections, {h2load.IN_FLIGHT} calls in flight, {rounds} rounds. Stolen, idle: {shares}.")
+    return 0
+
+
+def turn(system: systems.System) -> tuple[float, float]:
+    """Returns calls a second, and seconds of processor time for each."""
+    before = process_seconds(system.pid)
+    calls, seconds = system.load()
+    return calls / seconds, (process_seconds(system.pid) - before) / calls
