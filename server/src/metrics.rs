@@ -13,7 +13,8 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use tollgate_replica::{gauges::Gauges, handle::ReplicaHandle};
+use tollgate_metrics::Gauges;
+use tollgate_replica::handle::ReplicaHandle;
 
 use self::token_refusals::TokenRefusals;
 use crate::{port_labels::PortLabels, tls::TlsMetrics};
@@ -41,7 +42,7 @@ pub struct FeedbackLabels {
 #[derive(Clone, Debug)]
 pub struct Metrics {
     /// Those of its replica.
-    pub replica: tollgate_replica::metrics::Metrics,
+    pub replica: tollgate_metrics::Metrics,
     /// Vendors' responses; counted on the node that the client called.
     pub feedback: Family<FeedbackLabels, Counter>,
     /// Calls to which this node responded, by method and status.
@@ -65,7 +66,7 @@ impl Metrics {
     pub fn new(registry: &mut Registry) -> Metrics {
         let registry = registry.sub_registry_with_prefix(PREFIX);
         let metrics = Metrics {
-            replica: tollgate_replica::metrics::Metrics::new(registry),
+            replica: tollgate_metrics::Metrics::new(registry),
             feedback: Family::default(),
             calls: Family::default(),
             connections_refused: Family::default(),

@@ -184,8 +184,8 @@ impl Server {
             tls.peer.clone(),
             expel,
         );
-        let running =
-            driver::start(node_config(&config), data_dir, inbox, transport.clone(), metrics.replica.clone())?;
+        let recorder = Box::new(tollgate_metrics::Recorder::new(metrics.replica.clone()));
+        let running = driver::start(node_config(&config), data_dir, inbox, transport.clone(), recorder)?;
 
         tokio::spawn(warn_of_differences(config.clone(), replica.status()));
         let router = Router::new(config.id, replica.clone(), transport.clone());

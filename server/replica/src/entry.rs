@@ -3,7 +3,8 @@
 use std::{convert::Infallible, sync::Arc};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
-use tollgate_limiter::{Command, LogVersion, ResourceName, Stamp, WallTime};
+use tollgate_history::QueueLength;
+use tollgate_limiter::{Command, LogVersion, Stamp, WallTime};
 
 use super::members::{Incarnation, Member, NodeId};
 
@@ -28,17 +29,6 @@ pub struct Registration {
     /// The highest rules that it knows. Recorded since [`LogVersion::OF_MEMBERS_ARE_RECORDED`].
     #[n(2)]
     pub rules: Option<LogVersion>,
-}
-
-/// How many requests wait for a resource, at the leader.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct QueueLength {
-    /// Which resource.
-    #[n(0)]
-    pub resource: ResourceName,
-    /// How many requests.
-    #[n(1)]
-    pub waiting: u64,
 }
 
 /// An entry. Its stamp is applied first, then the commands, then the registrations.

@@ -22,9 +22,9 @@
 //! * [`fair_semaphore`] shares the queue of calls between those who call.
 //! * [`digests`] compares this node's state with the leader's, and [`fatal`] lists what stops the process.
 //! * [`clock`] is the only file that reads a clock. [`echoes`] bounds how old a peer's clock reading is.
-//! * [`history`] counts what the fleet did to its vendors, for people.
+//! * [`observer`] is the interface to monitoring, which the crate `tollgate-metrics` implements.
 //! * [`pieces`] buffers a snapshot while it is encoded, without ever moving it.
-//! * [`metrics`] are the Prometheus metrics, [`gauges`] those that are read from the state; [`slog_drain`] passes the log messages of the raft crate on to `tracing`.
+//! * [`slog_drain`] passes the log messages of the raft crate on to `tracing`.
 
 pub mod call;
 pub mod clock;
@@ -35,18 +35,15 @@ pub mod echoes;
 pub mod entry;
 pub mod fair_semaphore;
 pub mod fatal;
-pub mod gauges;
 pub mod handle;
-pub mod history;
 pub mod log;
 pub mod log_writer;
 pub mod machine;
 pub mod members;
-pub mod metrics;
+pub mod observer;
 pub mod peers;
 pub mod pieces;
 pub mod replica;
 pub mod replies;
-pub mod series;
 pub mod slog_drain;
 pub mod storage;

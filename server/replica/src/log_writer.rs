@@ -2,8 +2,8 @@
 
 use std::{sync::mpsc, thread};
 
-use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::mpsc::UnboundedSender;
+use tollgate_limiter::Nanos;
 
 use crate::{
     clock,
@@ -19,7 +19,9 @@ pub enum Stored {
     Log {
         /// The number.
         number: u64,
-        /// What the log takes on the disk now.
+        /// The duration of the write and its fsync.
+        took: Nanos,
+        /// The size of the log on the disk.
         log_bytes: u64,
     },
     /// A snapshot is on the disk.
@@ -36,7 +38,6 @@ pub enum Stored {
 pub fn start(
     mut store: impl LogStore + 'static,
     reports: UnboundedSender<Stored>,
-    fsync_seconds: Histogram,
 ) -> std::io::Result<(mpsc::Sender<WriteBatch>, thread::JoinHandle<()>)> {
     let (batches_in, batches) = mpsc::channel::<WriteBatch>();
     let thread = thread::Builder::new().name("log-writer".to_owned()).spawn(move || {
@@ -46,11 +47,11 @@ pub fn start(
             let report = match store.write(&waiting) {
                 Ok(()) => {
                     let number = waiting.iter().map(|batch| batch.number).max().unwrap_or_default();
-                    Stored::Log { number, log_bytes: store.bytes() }
+                    let took = clock::monotonic().saturating_sub(began);
+                    Stored::Log { number, took, log_bytes: store.bytes() }
                 }
                 Err(fatal) => Stored::Failed(fatal),
             };
-            fsync_seconds.observe((clock::monotonic().0 - began.0) as f64 / 1e9);
             let failed = matches!(report, Stored::Failed(_));
             if reports.send(report).is_err() || failed {
                 return;
@@ -96,7 +97,7 @@ mod tests {
         let attempts = Arc::default();
         let store = Failing { good_writes: 1, attempts: Arc::clone(&attempts) };
         let (reports, mut reported) = unbounded_channel();
-        let (batches, thread) = start(store, reports, Histogram::new([1.0])).unwrap();
+        let (batches, thread) = start(store, reports).unwrap();
         batches.send(batch(1)).unwrap();
         assert!(matches!(reported.blocking_recv(), Some(Stored::Log { number: 1, .. })));
         batches.send(batch(2)).unwrap();
@@ -114,7 +115,7 @@ mod tests {
         let (batches, thread) = {
             // While the store is locked, batches queue up.
             let held = attempts.lock();
-            let started = start(store, reports, Histogram::new([1.0])).unwrap();
+            let started = start(store, reports).unwrap();
             (1..=5).for_each(|number| started.0.send(batch(number)).unwrap());
             drop(held);
             started

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use raft::eraftpb::ConfState;
+use tollgate_history::History;
 use tollgate_limiter::{CommandResult, Limiter, LogVersion, WallTime};
 
 use super::{
     entry::{Change, Entry, Registration, check_rules, encode, rules_of},
-    history::History,
     members::{Member, Members, NodeId},
     pieces::Pieces,
 };

@@ -7,6 +7,7 @@ use tollgate_replica::{
     call::{Call, CallNumber},
     handle::PeerEvent,
     members::NodeId,
+    observer::Observation,
     replica::{Effect, Event},
     storage::snapshot_file,
 };
@@ -83,17 +84,9 @@ impl World {
                     self.send(id, to, 0, beat);
                 }
             }
-            Effect::GaveUp { .. } => self.coverage.hit("waiter left before its turn"),
-            // Nobody plans work here, and metrics are nobody's business.
-            Effect::Committed { .. }
-            | Effect::VendorCallsEnded(_)
-            | Effect::PermitsGivenBack(_)
-            | Effect::WorkReported(_)
-            | Effect::ResourceGone(_)
-            | Effect::CircuitChanged(_)
-            | Effect::UnknownOperation { .. }
-            | Effect::Plan { .. }
-            | Effect::Members(_) => {}
+            Effect::Observe(Observation::GaveUp { .. }) => self.coverage.hit("waiter left before its turn"),
+            // The simulation has no plans and no metrics.
+            Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Plan { .. } | Effect::Members(_) => {}
             Effect::Stopped => self.end(id, Ok(())),
         }
     }

@@ -8,6 +8,7 @@ mod work_report;
 use std::{fmt, sync::Arc};
 
 use minicbor::{Decode, Encode};
+use tollgate_history::Period;
 use tollgate_limiter::{
     CallTarget, Command, Label, LogVersion, Nanos, RequestId, ResourceName, ResourcePattern, TokenId, Work,
 };
@@ -17,10 +18,7 @@ pub use self::{
     reply::{ClusterView, MemberChange, MemberView, Reply},
     work_report::WorkReport,
 };
-use super::{
-    history::Period,
-    members::{Member, NodeId},
-};
+use super::members::{Member, NodeId};
 
 /// Identifies a call at the handle of the node that decides it. Never used twice in the life of a process.
 pub type CallNumber = u64;

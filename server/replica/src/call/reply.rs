@@ -1,16 +1,14 @@
 //! The replies to calls.
 
 use minicbor::{Decode, Encode};
+use tollgate_history::HistoryView;
 use tollgate_limiter::{
     ClusterTime, CommandOutcome, CommandResult, FeedbackRules, LogVersion, Nanos, PermitId, ResourceUsage,
     StoredResource, WorkEstimate, WorkRejection,
 };
 
 use super::MemberRefusal;
-use crate::{
-    history::HistoryView,
-    members::{Member, NodeId},
-};
+use crate::members::{Member, NodeId};
 
 /// The reply to a call. It is moved many times, so large parts are boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

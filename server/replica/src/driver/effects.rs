@@ -1,4 +1,4 @@
-//! Performs the effects that the replica returns, and keeps the metrics.
+//! Performs the effects that the replica returns, and publishes its status.
 
 use std::sync::{
     Arc,
@@ -8,11 +8,13 @@ use std::sync::{
 use tokio::sync::{mpsc::UnboundedSender, watch};
 use tollgate_limiter::PermitId;
 
-use crate::{clock, metrics::Metrics, storage::snapshot_file::SnapshotFiles};
+use crate::{
+    observer::{Observer, Progress},
+    storage::snapshot_file::SnapshotFiles,
+};
 
 use super::{
     super::{
-        call::{ReplicaError, Reply},
         fatal::Fatal,
         handle::Status,
         log_writer::Stored,
@@ -22,17 +24,14 @@ use super::{
         replica::{Effect, Replica},
         replies::ReplySender,
     },
-    Batches,
-    counts::Counts,
-    log_changes,
+    Batches, log_changes,
     planner::Planner,
     snapshot,
 };
 
 /// Everything that effects act on.
 pub(super) struct Effects {
-    pub metrics: Metrics,
-    counts: Counts,
+    pub observer: Box<dyn Observer>,
     id: NodeId,
     peers: Arc<dyn Peers>,
     batches: Batches,
@@ -40,8 +39,6 @@ pub(super) struct Effects {
     reports: UnboundedSender<Stored>,
     planner: Planner,
     snapshot_is_late: Arc<AtomicBool>,
-    leases_expired: u64,
-    circuits_opened: u64,
 }
 
 impl Effects {
@@ -52,11 +49,10 @@ impl Effects {
         snapshots: SnapshotFiles,
         reports: UnboundedSender<Stored>,
         planner: Planner,
-        metrics: Metrics,
+        observer: Box<dyn Observer>,
     ) -> Effects {
         Effects {
-            counts: Counts::new(metrics.clone()),
-            metrics,
+            observer,
             id,
             peers,
             batches,
@@ -64,8 +60,6 @@ impl Effects {
             reports,
             planner,
             snapshot_is_late: Arc::default(),
-            leases_expired: 0,
-            circuits_opened: 0,
         }
     }
 
@@ -84,34 +78,15 @@ impl Effects {
             Effect::TakeSnapshot(machine) => self.take_snapshot(*machine)?,
             Effect::Plan { planning, caller } => self.planner.plan(planning, caller),
             Effect::Reply { caller, result, about } => {
-                match &result {
-                    Ok(Reply::Command { result: answer, waited }) => {
-                        self.counts.count(answer, *waited, &about)
-                    }
-                    Err(ReplicaError::QueueFull { .. }) => self.counts.count_queue_full(&about),
-                    _ => {}
-                }
+                self.observer.on_reply(&result, &about);
                 if let Some(Ok(reply)) = caller.send(result)
                     && let Some(permit) = reply.permit_to_give_back()
                 {
                     undelivered.push(permit);
                 }
             }
-            Effect::VendorCallsEnded(calls) => calls.iter().for_each(|call| self.counts.count_call(call)),
-            Effect::PermitsGivenBack(permits) => _ = self.metrics.grants_undelivered.inc_by(permits),
-            Effect::WorkReported(work) => self.counts.count_work(&work),
-            Effect::GaveUp { after } => self.counts.observe_wait("cancelled", after),
-            Effect::Committed { commands, after } => {
-                self.metrics.commands_per_entry.observe(commands as f64);
-                self.metrics.commit_seconds.observe(after.as_nanos() as f64 / 1e9);
-            }
-            Effect::ResourceGone(resource) => self.counts.forget(&resource),
+            Effect::Observe(observation) => self.observer.observe(observation),
             Effect::CircuitChanged(change) => log_changes::log_circuit_change(&change),
-            Effect::UnknownOperation { resource, operation, meant } => {
-                if self.counts.count_unknown_operation(&resource, clock::monotonic()) {
-                    log_changes::log_unknown_operation(&resource, &operation, meant.as_ref());
-                }
-            }
             Effect::Beat { index, digest, disk_is_low } => self.peers.beat(index, digest, disk_is_low),
             Effect::Members(members) => self.peers.update(self.id, members),
             Effect::Stopped => return Ok(true),
@@ -137,33 +112,17 @@ impl Effects {
         });
     }
 
-    /// Publishes the whole status, and updates the gauges. Once a tick: waking every receiver at each entry would cost more than the
+    /// Publishes the whole status, and reports it to the observer. Once a tick: waking every receiver at each entry would cost more than the
     /// entry.
     pub fn publish_progress(&mut self, replica: &Replica<ReplySender>, to: &watch::Sender<Status>) {
         let status = replica.status();
-        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let totals = replica.machine().limiter().totals();
-        self.metrics.term.set(gauge(status.term));
-        self.metrics.is_leader.set(i64::from(status.leader == Some(status.id)));
-        self.metrics.leader_id.set(gauge(status.leader.unwrap_or_default()));
-        self.metrics.commit_index.set(gauge(status.commit_index));
-        self.metrics.applied_index.set(gauge(status.applied_index));
-        self.metrics.snapshot_index.set(gauge(replica.snapshot_index()));
-        self.metrics.resources.set(gauge(totals.resources));
-        self.metrics.permits_live.set(gauge(totals.permits_live));
-        self.metrics.permits_leased.set(gauge(totals.permits_leased));
-        self.metrics.results.set(gauge(totals.results));
-        self.metrics.result_bytes.set(gauge(totals.result_bytes));
-        self.metrics.counter_bytes.set(gauge(totals.counter_bytes));
-        self.metrics.disk_is_low.set(i64::from(status.disk_is_low));
+        self.observer.on_tick(&Progress {
+            status: &status,
+            is_serving: replica.is_serving(),
+            snapshot_index: replica.snapshot_index(),
+            totals: replica.machine().limiter().totals(),
+        });
         self.snapshot_is_late.store(replica.snapshot_is_late(), Ordering::Relaxed);
-        let expired = totals.leases_expired.saturating_sub(self.leases_expired);
-        let opened = totals.circuits_opened.saturating_sub(self.circuits_opened);
-        if replica.is_serving() {
-            self.metrics.leases_expired.inc_by(expired);
-            self.metrics.circuits_opened.inc_by(opened);
-        }
-        (self.leases_expired, self.circuits_opened) = (totals.leases_expired, totals.circuits_opened);
         to.send_if_modified(|published| {
             let is_new = *published != status;
             log_changes::log_status_changes(published, &status);

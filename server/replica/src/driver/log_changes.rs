@@ -1,9 +1,9 @@
 //! Logs the changes that an operator wants to find in a node's log messages: the leader and its term, the members, the end of an
-//! upgrade, and the circuits of vendors that open and close. And that calls name unknown operations.
+//! upgrade, and the circuits of vendors that open and close.
 
 use std::fmt::{self, Display, Formatter};
 
-use tollgate_limiter::{CircuitChange, CircuitState, CircuitStatus, Label, LogVersion, ResourceName};
+use tollgate_limiter::{CircuitChange, CircuitState, CircuitStatus, LogVersion};
 use tracing::{
     field::{debug, display},
     info, warn,
@@ -46,15 +46,6 @@ pub(super) fn log_circuit_change(CircuitChange { resource, key, circuit }: &Circ
             );
         }
     }
-}
-
-/// Logs that a call named an operation that its resource does not know.
-pub(super) fn log_unknown_operation(resource: &ResourceName, operation: &Label, meant: Option<&Label>) {
-    let advice = match meant {
-        Some(meant) => format!("did you mean `{meant}`?"),
-        None => "if it is right, add it to the known_operations of the resource".to_owned(),
-    };
-    warn!(%resource, %operation, "a call names an operation that the resource does not know, so no limit on operations counts it; {advice}");
 }
 
 fn changes(before: &Status, after: &Status) -> Vec<StatusChange> {

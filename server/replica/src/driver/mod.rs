@@ -1,7 +1,6 @@
 //! The task that passes events to the replica and performs its effects: the only async part of replication. It decides
 //! nothing.
 
-mod counts;
 mod disk;
 mod effects;
 mod log_changes;
@@ -34,6 +33,7 @@ use super::{
     handle::ReplicaInbox,
     log_writer::Stored,
     members::Members,
+    observer::Observation,
     replica::{Event, Replica},
     replies::ReplySender,
 };
@@ -195,8 +195,8 @@ impl Driver {
 
     fn handle_stored(&mut self, stored: Stored) -> Result<(), Fatal> {
         match stored {
-            Stored::Log { number, log_bytes } => {
-                self.effects.metrics.log_bytes.set(i64::try_from(log_bytes).unwrap_or(i64::MAX));
+            Stored::Log { number, took, log_bytes } => {
+                self.effects.observer.observe(Observation::LogSynced { took, log_bytes });
                 self.handle(Event::Persisted(number))
             }
             Stored::Snapshot { index } => self.handle(Event::SnapshotSaved(index)),

@@ -10,7 +10,7 @@ use tokio::{
 use tollgate_limiter::LogVersion;
 
 use crate::{
-    metrics::Metrics,
+    observer::Observer,
     storage::{data_dir::DataDir, engine::EngineFiles, journal::Journal, snapshot_file::SnapshotFiles},
 };
 
@@ -36,7 +36,7 @@ pub fn start(
     data_dir: DataDir,
     inbox: ReplicaInbox,
     peers: Arc<dyn Peers>,
-    metrics: Metrics,
+    observer: Box<dyn Observer>,
 ) -> Result<Running, Fatal> {
     let data_dir = Arc::new(data_dir);
     let snapshots = SnapshotFiles::new(data_dir.snapshots_path())?;
@@ -57,15 +57,23 @@ pub fn start(
     let replica = Replica::new(replica_config, recovered, &slog_drain::logger())?;
 
     let (reports, stored) = mpsc::unbounded_channel();
-    let (batches, log_writer) = log_writer::start(journal, reports.clone(), metrics.fsync_seconds.clone())
-        .map_err(|e| Fatal::LogWrite(e.to_string()))?;
+    let (batches, log_writer) =
+        log_writer::start(journal, reports.clone()).map_err(|e| Fatal::LogWrite(e.to_string()))?;
     let planner = Planner::start().map_err(Fatal::NoThread)?;
     let (shutdown, shutdown_requested) = oneshot::channel();
     let mut ticker = interval(config.election_timeout.div_f64(ELECTION_TICKS as f64));
     // A process that was stopped for a while must not take it for many election timeouts.
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let driver = Driver {
-        effects: Effects::new(data_dir.identity().node, peers, batches, snapshots, reports, planner, metrics),
+        effects: Effects::new(
+            data_dir.identity().node,
+            peers,
+            batches,
+            snapshots,
+            reports,
+            planner,
+            observer,
+        ),
         replica,
         inbox,
         stored,

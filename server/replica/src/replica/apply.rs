@@ -9,7 +9,7 @@ use raft::{
 };
 use tollgate_limiter::{Command, CommandResult, Nanos, ResourceName, seeded_bug};
 
-use crate::clock::ClockReading;
+use crate::{clock::ClockReading, observer::Observation};
 
 use super::{
     super::{
@@ -120,7 +120,7 @@ impl<C> Replica<C> {
         answers.clear();
         self.answers = answers;
         // After the replies, which may be about these resources, too.
-        self.effects.extend(removed.into_iter().map(Effect::ResourceGone));
+        self.effects.extend(removed.into_iter().map(Observation::ResourceGone).map(Effect::Observe));
         if *self.machine.members() != members {
             self.effects.push(Effect::Members(self.machine.members().clone()));
         }
@@ -143,7 +143,7 @@ impl<C> Replica<C> {
         now: ClockReading,
     ) {
         let after = Nanos(now.monotonic.0.saturating_sub(proposal.proposed_at.0));
-        self.effects.push(Effect::Committed { commands: answers.len() as u64, after });
+        self.observe(Observation::Committed { commands: answers.len() as u64, after });
         if let Some(leadership) = &mut self.leadership {
             leadership.waiters.recheck();
         }

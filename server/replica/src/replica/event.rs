@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use raft::eraftpb::Message;
-use tollgate_limiter::{Acquire, CallOutcome, CircuitChange, Command, Label, Nanos, PermitId, ResourceName};
+use tollgate_limiter::{Acquire, CallOutcome, CircuitChange, Command, Nanos, PermitId, ResourceName};
 
-use crate::storage::WriteBatch;
+use crate::{observer::Observation, storage::WriteBatch};
 
 use super::super::{
-    call::{CallNumber, PendingCall, ReplicaError, Reply, WorkReport},
+    call::{CallNumber, PendingCall, ReplicaError, Reply},
     handle::PeerEvent,
     machine::Machine,
     members::Members,
@@ -73,37 +73,10 @@ pub enum Effect<C> {
         /// What the call was about, for the metrics.
         about: About,
     },
-    /// An entry of this leader says of these calls to vendors how they went.
-    VendorCallsEnded(Vec<EndedVendorCall>),
-    /// An entry of this leader took back so many permits that had reached nobody.
-    PermitsGivenBack(u64),
-    /// A client has told this node what became of work.
-    WorkReported(WorkReport),
-    /// A request was cancelled while it waited for its turn.
-    GaveUp {
-        /// How long it had waited.
-        after: Nanos,
-    },
-    /// An entry of this leader was applied.
-    Committed {
-        /// How many commands it has.
-        commands: u64,
-        /// The time since its proposal.
-        after: Nanos,
-    },
-    /// An entry removed a resource, or a snapshot from the leader that has replaced the state lacks it.
-    ResourceGone(ResourceName),
+    /// Pass this to the [`Observer`](crate::observer::Observer).
+    Observe(Observation),
     /// An entry opened or closed a circuit while this node led.
     CircuitChanged(Box<CircuitChange>),
-    /// A call has named an operation that its resource does not know.
-    UnknownOperation {
-        /// Of the call.
-        resource: ResourceName,
-        /// As the call names it.
-        operation: Label,
-        /// The one that was probably meant.
-        meant: Option<Label>,
-    },
     /// Send the peers a report about this node.
     Beat {
         /// The last entry applied.

@@ -1,13 +1,13 @@
-//! What monitoring reads of a replica.
+//! What a replica reports to monitoring, and what monitoring reads of it.
 
 use tollgate_limiter::{ResourceName, ResourcesCopy};
 use tollgate_queue::{QueueTime, WaitingByPriority};
 
-use crate::clock::ClockReading;
+use crate::{clock::ClockReading, observer::Observation};
 
-use super::Replica;
+use super::{Effect, Replica};
 
-/// The figures of all resources at a moment. To take them is cheap; whoever reads them does so in a thread of its own.
+/// The figures of all resources at a moment. Taking them is cheap; the reader evaluates them on its own thread.
 #[derive(Debug)]
 pub struct Figures {
     /// The resources, the same on each node that has applied as much.
@@ -27,5 +27,9 @@ impl<C> Replica<C> {
             resources: self.machine.limiter().copy_resources(stamp),
             waiting: queues.map(|(resource, waiting)| (resource.clone(), waiting)).collect(),
         }
+    }
+
+    pub(super) fn observe(&mut self, observation: Observation) {
+        self.effects.push(Effect::Observe(observation));
     }
 }

@@ -1,8 +1,9 @@
-//! Has the log tell how many requests wait, so that the [history](super::super::history) has it on each node.
+//! Writes the lengths of the waiting queues to the log, so that the [history](tollgate_history) has them on every node.
 
+use tollgate_history::QueueLength;
 use tollgate_limiter::{ClusterTime, LogVersion};
 
-use crate::{clock::ClockReading, entry::QueueLength};
+use crate::clock::ClockReading;
 
 use super::Replica;
 

@@ -10,6 +10,7 @@ use raft::{
 
 use crate::{
     clock::ClockReading,
+    observer::Observation,
     storage::{Mark, snapshot_file},
 };
 
@@ -149,7 +150,7 @@ impl<C> Replica<C> {
         self.digests.restart(index, machine.digest())?;
         self.effects.push(Effect::Members(machine.members().clone()));
         let gone = self.machine.limiter().resources_missing_in(machine.limiter());
-        self.effects.extend(gone.cloned().map(Effect::ResourceGone));
+        self.effects.extend(gone.cloned().map(Observation::ResourceGone).map(Effect::Observe));
         self.clock.follow(Stamped {
             state: machine.limiter().now(),
             term: None,

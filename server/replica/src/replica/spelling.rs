@@ -6,8 +6,11 @@ use std::sync::Arc;
 use tollgate_limiter::{Acquire, Command, Label, ResourceName, Spelling};
 
 use super::{
-    super::call::{Call, Query},
-    Effect, Replica,
+    super::{
+        call::{Call, Query},
+        observer::Observation,
+    },
+    Replica,
 };
 
 impl<C> Replica<C> {
@@ -51,7 +54,7 @@ impl<C> Replica<C> {
             Spelling::Defined(operation) => Some(operation),
             Spelling::Unknown(meant) => {
                 let (resource, operation) = (resource.clone(), operation.clone());
-                self.effects.push(Effect::UnknownOperation { resource, operation, meant });
+                self.observe(Observation::UnknownOperation { resource, operation, meant });
                 None
             }
         }

@@ -2,7 +2,10 @@
 
 use tollgate_limiter::{Command, CommandOutcome, CommandResult};
 
-use super::{super::entry::Entry, Effect, EndedVendorCall, Replica};
+use super::{
+    super::{entry::Entry, observer::Observation},
+    EndedVendorCall, Replica,
+};
 
 impl<C> Replica<C> {
     /// Passes on how the calls ended that this entry releases or reports, and how many were never made. Its releases are recorded already.
@@ -13,11 +16,11 @@ impl<C> Replica<C> {
         });
         let given_back = given_back.count() as u64;
         if given_back > 0 {
-            self.effects.push(Effect::PermitsGivenBack(given_back));
+            self.observe(Observation::PermitsGivenBack(given_back));
         }
         let ended: Vec<_> = decided().filter_map(|(command, answer)| self.ended(command, answer)).collect();
         if !ended.is_empty() {
-            self.effects.push(Effect::VendorCallsEnded(ended));
+            self.observe(Observation::VendorCallsEnded(ended));
         }
     }
 

@@ -21,7 +21,7 @@ use tollgate_limiter::{
 };
 use tollgate_queue::{Bound, Full, MAX_WAITERS, QueueTime, Turn, Waiter};
 
-use crate::clock::ClockReading;
+use crate::{clock::ClockReading, observer::Observation};
 
 use super::{
     super::{
@@ -66,7 +66,7 @@ impl<C> Replica<C> {
             && let Some(waiter) = waiters.queue.leave(place)
         {
             let after = waiter.caller.waited(now.monotonic);
-            self.effects.push(Effect::GaveUp { after });
+            self.observe(Observation::GaveUp { after });
         }
     }
 

@@ -4,8 +4,11 @@
 use tollgate_limiter::{CommandError, WallTime};
 
 use super::{
-    super::call::{Call, ReplicaError, Reply},
-    Effect, Replica,
+    super::{
+        call::{Call, ReplicaError, Reply},
+        observer::Observation,
+    },
+    Replica,
     reads::Read,
 };
 
@@ -17,7 +20,7 @@ impl<C> Replica<C> {
         };
         let result = match allowed {
             Ok(Call::CountWork(work)) if self.machine.limiter().has_resource(&work.resource) => {
-                self.effects.push(Effect::WorkReported(work));
+                self.observe(Observation::WorkReported(work));
                 Ok(Reply::WorkCounted)
             }
             // The leader may have created it a moment ago, or the next one, if this node was deposed without knowing it.

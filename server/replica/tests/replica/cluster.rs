@@ -15,6 +15,7 @@ use tollgate_replica::{
     fatal::Fatal,
     handle::PeerEvent,
     members::{Member, Members, NodeId},
+    observer::Observation,
     replica::{Applied, Effect, Event, Replica, ReplicaConfig, TICK, founding},
     storage::{LogStore, Recovered, WriteBatch, snapshot_file},
 };
@@ -512,17 +513,12 @@ impl Cluster {
                     self.send(id, to, 1, beat);
                 }
             }
-            Effect::Committed { commands, .. } => self.commands += commands,
-            Effect::UnknownOperation { operation, meant, .. } => {
+            Effect::Observe(Observation::Committed { commands, .. }) => self.commands += commands,
+            Effect::Observe(Observation::UnknownOperation { operation, meant, .. }) => {
                 self.unknown_operations.push((operation, meant))
             }
-            Effect::PermitsGivenBack(permits) => self.given_back += permits,
-            Effect::VendorCallsEnded(_)
-            | Effect::WorkReported(_)
-            | Effect::GaveUp { .. }
-            | Effect::ResourceGone(_)
-            | Effect::CircuitChanged(_)
-            | Effect::Members(_) => {}
+            Effect::Observe(Observation::PermitsGivenBack(permits)) => self.given_back += permits,
+            Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Members(_) => {}
             Effect::Stopped => self.end(id, Ok(())),
         }
     }

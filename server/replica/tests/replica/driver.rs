@@ -2,23 +2,23 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use prometheus_client::registry::Registry;
 use raft::eraftpb::Message;
 use tollgate_limiter::{Command, LimitFigures};
-use tollgate_replica::metrics::Metrics;
 use tollgate_replica::{
     call::{Call, ReplicaError, Reply},
     driver::{self, Beginning, NodeConfig, Running},
     fatal::Fatal,
     handle::{ReplicaHandle, replica_handle},
     members::{Members, NodeId},
+    observer::{Observation, Observer, Progress},
     peers::Peers,
+    replica::About,
     storage::data_dir::DataDir,
 };
 
 use crate::{cluster::member, words::*};
 
-/// A network with nobody in it.
+/// No peers, and no monitoring.
 struct Nobody;
 
 impl Peers for Nobody {
@@ -26,6 +26,12 @@ impl Peers for Nobody {
     fn send_snapshot(&self, _: Message, _: PathBuf) {}
     fn beat(&self, _: u64, _: u64, _: bool) {}
     fn update(&self, _: NodeId, _: Arc<Members>) {}
+}
+
+impl Observer for Nobody {
+    fn on_reply(&mut self, _: &Result<Reply, ReplicaError>, _: &About) {}
+    fn observe(&mut self, _: Observation) {}
+    fn on_tick(&mut self, _: &Progress<'_>) {}
 }
 
 fn start(dir: &tempfile::TempDir, disk_reserve_bytes: u64) -> (ReplicaHandle, Running) {
@@ -39,8 +45,7 @@ fn try_to_start(dir: &tempfile::TempDir, disk_reserve_bytes: u64) -> Result<(Rep
     let election_timeout = Duration::from_millis(500);
     let config = NodeConfig { beginning, election_timeout, snapshot_log_bytes: 4 << 10, disk_reserve_bytes };
     let (handle, inbox) = replica_handle();
-    let metrics = Metrics::new(&mut Registry::default());
-    let running = driver::start(config, data_dir, inbox, Arc::new(Nobody), metrics)?;
+    let running = driver::start(config, data_dir, inbox, Arc::new(Nobody), Box::new(Nobody))?;
     Ok((handle, running))
 }
 

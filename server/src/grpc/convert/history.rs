@@ -1,11 +1,9 @@
 //! Converts requests for the history, and the history itself, from and to wire types.
 
 use tollgate_definitions::message::{Invalid, duration};
+use tollgate_history::{ConsumerView, HistoryView, Period, ResourceView};
 use tollgate_proto::v1::{self, HistoryPeriod};
-use tollgate_replica::{
-    call::Query,
-    history::{ConsumerView, HistoryView, Period, ResourceView},
-};
+use tollgate_replica::call::Query;
 
 use super::{plan::timestamp, resource};
 

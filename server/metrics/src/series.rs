@@ -1,11 +1,10 @@
-//! One counter in many series, told apart by their labels, where the labels are what users define.
+//! A counter with many series, for labels that users choose.
 //!
-//! `prometheus_client` has families for that. They grow with every label, and while one is encoded nobody can add to it: with thousands
-//! of resources, a reader of the metrics would hold up the thread that grants permits. Here series are bounded in number, and encoding
-//! works on a list of them, not on the map.
+//! The families of `prometheus_client` grow with every label, and block writers while they are encoded. With thousands of resources, a
+//! scrape would stall the thread that grants permits. Here the number of series is bounded, and encoding works on a copy of their list.
 //!
-//! The busiest have a series of their own, and the rest is summed: when there are more than fit, those that hardly count any more make
-//! room from time to time. Who counts most is the most likely to be the next to come.
+//! The busiest labels have their own series, and the rest is summed. When the table is full, nearly idle series are evicted from time to
+//! time. The busiest label is the most likely to take a free place.
 
 use std::{
     fmt,
@@ -23,8 +22,7 @@ use prometheus_client::{
     metrics::MetricType,
 };
 use tollgate_limiter::Nanos;
-
-use crate::clock;
+use tollgate_replica::clock;
 
 /// Series that a metric has of its own; what comes later is counted together, under the labels that [`Labels::others`] gives it. Ten
 /// times as many resources as most clusters have; a reader gets about a megabyte.
@@ -39,7 +37,7 @@ pub trait Labels: EncodeLabelSet + Clone + Eq + Hash {
     fn others(&self) -> Self;
 }
 
-/// A counter in several series. Copies are the same.
+/// A counter in several series. Clones share the counts.
 #[derive(Debug)]
 pub struct Series<L> {
     known: Arc<Mutex<Known<L>>>,
@@ -58,7 +56,7 @@ struct Known<L> {
     own: HashMap<Arc<L>, Arc<Count>>,
     // Few: resources are one of their labels, and it is the same for all.
     others: HashMap<Arc<L>, Arc<Count>>,
-    /// Somebody found no room since the series were last compared.
+    /// A label found no room since the series were last compared.
     is_short_of_room: bool,
     compared_at: Nanos,
 }
@@ -71,7 +69,7 @@ struct Count {
     is_removed: AtomicBool,
 }
 
-/// Where something was counted: to count there again takes no lock. Empty for what has no series of its own.
+/// A reference to one series, which adds to it without a lock. Empty for labels without their own series.
 #[derive(Debug, Default)]
 pub struct CachedCount(Option<Arc<Count>>);
 
@@ -201,105 +199,4 @@ where
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{fmt::Write, sync::mpsc, thread, time::Duration};
-
-    use prometheus_client::{encoding::text::encode, registry::Registry};
-
-    use crate::metrics::ResourceLabels;
-
-    use super::*;
-
-    fn labels(number: usize) -> ResourceLabels {
-        ResourceLabels { resource: format!("vendor/{number}") }
-    }
-
-    fn registered() -> (Series<ResourceLabels>, Registry) {
-        let (series, mut registry) = (Series::default(), Registry::default());
-        registry.register("grants", "Permits", series.clone());
-        (series, registry)
-    }
-
-    fn text(registry: &Registry) -> String {
-        let mut text = String::new();
-        encode(&mut text, registry).unwrap();
-        text
-    }
-
-    #[test]
-    fn series_are_bounded_and_nothing_goes_uncounted() {
-        let (series, registry) = registered();
-        assert!(!text(&registry).contains("grants"));
-        (0..SERIES_MAX + 20).for_each(|number| _ = series.add(labels(number), 1));
-        series.add(labels(7), 1);
-        let found = text(&registry);
-        let lines: Vec<_> = found.lines().filter(|line| line.starts_with("grants_total")).collect();
-        assert_eq!(lines.len(), SERIES_MAX + 1);
-        assert!(lines.contains(&"grants_total{resource=\"vendor/7\"} 2"));
-        assert!(lines.contains(&"grants_total{resource=\"(others)\"} 20"), "{lines:?}");
-
-        series.remove(&labels(7));
-        series.add(labels(SERIES_MAX + 30), 1);
-        assert!(
-            text(&registry).contains(&format!("vendor/{}\"}} 1\n", SERIES_MAX + 30)),
-            "there is room again"
-        );
-    }
-
-    #[test]
-    fn who_counts_nothing_any_more_makes_room_for_the_busy() {
-        let (series, _) = registered();
-        let cached: Vec<_> = (0..SERIES_MAX).map(|number| series.add(labels(number), 1)).collect();
-        let compare = |times: u64| series.known.lock().compare(Nanos(COMPARED_FOR.0 * times));
-        compare(1);
-        cached.iter().skip(100).for_each(|count| assert!(count.add(100)));
-        compare(2);
-        assert!(cached.iter().all(CachedCount::exists), "there was room for all");
-
-        assert!(!series.add(labels(SERIES_MAX), 1).exists());
-        cached.iter().skip(100).for_each(|count| assert!(count.add(100)));
-        compare(3);
-        let gone = cached.iter().take_while(|count| !count.add(1)).count();
-        assert_eq!(gone, 100);
-        assert!(cached[gone..].iter().all(CachedCount::exists));
-        assert!(series.add(labels(SERIES_MAX), 1).exists());
-    }
-
-    #[test]
-    fn durations_are_shown_in_seconds() {
-        let (series, mut registry) = (Series::of_durations(), Registry::default());
-        registry.register("held", "Time", series.clone());
-        series.add(labels(1), 1_500_000_000);
-        assert!(text(&registry).contains("held_total{resource=\"vendor/1\"} 1.5\n"));
-    }
-
-    /// Counts what is new when the first line is written, as the leader may while somebody reads slowly.
-    struct Reader {
-        series: Series<ResourceLabels>,
-        has_counted: bool,
-    }
-
-    impl Write for Reader {
-        fn write_str(&mut self, text: &str) -> fmt::Result {
-            if text.contains("vendor/1") && !self.has_counted {
-                let (series, (counted, is_counted)) = (self.series.clone(), mpsc::channel());
-                thread::spawn(move || {
-                    series.add(labels(2), 1);
-                    series.remove(&labels(1));
-                    let _ = counted.send(());
-                });
-                self.has_counted = is_counted.recv_timeout(Duration::from_secs(20)).is_ok();
-                return if self.has_counted { Ok(()) } else { Err(fmt::Error) };
-            }
-            Ok(())
-        }
-    }
-
-    #[test]
-    fn counting_does_not_wait_for_a_reader() {
-        let (series, registry) = registered();
-        series.add(labels(1), 1);
-        let mut reader = Reader { series, has_counted: false };
-        assert!(encode(&mut reader, &registry).is_ok() && reader.has_counted);
-    }
-}
+mod tests;

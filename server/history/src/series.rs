@@ -1,4 +1,4 @@
-//! One figure over time, at three resolutions at once: rings of counts that old ones fall out of.
+//! One figure over time, at three resolutions at once: ring buffers of counts.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ struct Counts {
     counts: [u64; COUNTS],
 }
 
-/// What it takes at most: the busiest resources and the others, each with the busiest consumers and the others.
+/// The memory bound: the busiest resources and the others, each with the busiest consumers and the others.
 const _: () = {
     let resources = <super::ResourceHistory as Part>::NAMED_MAX + 1;
     let series = 6 + Series::NAMED_MAX + 1;

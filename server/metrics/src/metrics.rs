@@ -1,6 +1,4 @@
-//! The Prometheus metrics of a replica. Decisions are counted where they are made: on the leader.
-
-mod labels;
+//! Declares and registers the metrics of a replica. Only the leader counts decisions.
 
 use prometheus_client::{
     metrics::{
@@ -12,30 +10,31 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-pub use self::labels::{
-    ConsumerLabels, DenialLabels, OutcomeLabels, ResourceLabels, ResourceOutcomeLabels, WaitLabels,
+use crate::{
+    labels::{
+        ConsumerLabels, DenialLabels, OutcomeLabels, ResourceLabels, ResourceOutcomeLabels, WaitLabels,
+    },
+    series::Series,
 };
-pub(crate) use self::labels::{OTHERS, outcome_label, reason_label};
-use crate::series::Series;
 
 /// All metrics of a replica.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     /// Permits granted, without replays.
     pub grants: Series<ResourceLabels>,
-    /// The same by who acquired them.
+    /// Permits granted, by consumer.
     pub consumer_grants: Series<ConsumerLabels>,
     /// How long requests waited for their turn before they were granted.
     pub waited: Series<ResourceLabels>,
     /// Permits returned again to a retry.
     pub replays: Counter,
-    /// Requests that had the result of another's call instead of a permit.
+    /// Requests that got the result of another request's call instead of a permit.
     pub results_shared: Series<ResourceLabels>,
     /// Requests denied, by the reason and the limit that binds.
     pub denials: Series<DenialLabels>,
     /// How long requests waited for their turn, those that were not decided at once.
     pub wait_seconds: Family<WaitLabels, Histogram>,
-    /// Requests refused because as many waited as may.
+    /// Requests refused because the queue was full.
     pub queue_full: Series<ResourceLabels>,
     /// Calls with operations that their resource does not know.
     pub unknown_operations: Series<ResourceLabels>,
@@ -45,9 +44,9 @@ pub struct Metrics {
     pub releases: Family<OutcomeLabels, Counter>,
     /// Calls to vendors that clients reported or whose permits they released, by how the call went. Without those that were never sent.
     pub vendor_calls: Series<ResourceOutcomeLabels>,
-    /// Tasks that failed for good, as clients told this node.
+    /// Tasks that failed permanently, as reported to this node.
     pub dead_letters: Series<ResourceLabels>,
-    /// Records that were sent to vendors in batches, as clients told this node.
+    /// Records sent to vendors in batches, as reported to this node.
     pub batch_records: Series<ResourceOutcomeLabels>,
     /// How long permits were held that were released.
     pub held: Series<ResourceLabels>,
@@ -85,9 +84,9 @@ pub struct Metrics {
     pub permits_leased: Gauge,
     /// Results kept for requests with a coalesce key.
     pub results: Gauge,
-    /// What they take of memory, roughly.
+    /// The approximate memory of these results.
     pub result_bytes: Gauge,
-    /// What counters take of memory at most, when each is as large as it can become.
+    /// The maximum memory that the counters can grow to.
     pub counter_bytes: Gauge,
     /// 1 while the disk has less room than its reserve.
     pub disk_is_low: Gauge,

@@ -1,22 +1,21 @@
-//! Parts of a whole by name: the busiest ones, and the sum of all others.
+//! Figures by name: the busiest names have their own part, and all others share one.
 //!
-//! Names come from outside, and there may be any number of them. When there is no room for another, the quarter of the parts that did
-//! least in the last week joins the others, once in a while: until then, new names are counted with the others. So a name that is used
-//! once pushes none out that is in use, and with thousands of names in use a call costs no more than with a few. Who calls most is the
-//! most likely to be the next to come, and to find room.
+//! Users choose the names, so there can be any number of them. When the table is full, new names are counted with the others, and from
+//! time to time the least active quarter of the parts is merged into the others. A name that is used once therefore evicts no name that
+//! is in use, and a call costs the same with thousands of names as with a few. The busiest name is the most likely to take a free place.
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{ClusterTime, Nanos};
 
-/// How long parts keep their names at least: long enough that one that is new and busy has done more by then than the least of the
-/// others in a week. And to find those that did least takes as long as to count hundreds of calls.
+/// The minimum time between two evictions. It lets a busy new name overtake the least active old one, and spreads the cost of an
+/// eviction, which is that of counting hundreds of calls.
 const NAMED_FOR: Nanos = Nanos::from_secs(600);
 
 /// A part of a whole.
 pub trait Part: Default {
-    /// So many parts have a name at most.
+    /// The maximum number of named parts.
     const NAMED_MAX: usize;
 
     /// How much it did in the last week.
@@ -89,7 +88,7 @@ impl<N: Clone + Ord, P: Part> Busiest<N, P> {
         &mut self.others
     }
 
-    /// Whether nothing was ever done.
+    /// Whether nothing was ever counted.
     pub fn is_empty(&self) -> bool {
         self.named.is_empty()
     }

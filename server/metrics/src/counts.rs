@@ -7,17 +7,20 @@ use tollgate_limiter::{
     Acquire, CallOutcome, CommandOutcome, CommandResult, Denial, Grant, Label, LimitName, Nanos, PermitId,
     ResourceName,
 };
-
-use crate::{
+use tollgate_replica::{
     call::WorkReport,
-    metrics::{
-        ConsumerLabels, DenialLabels, Metrics, OutcomeLabels, ResourceLabels, ResourceOutcomeLabels,
-        WaitLabels, outcome_label, reason_label,
-    },
-    series::{CachedCount, Labels, SERIES_MAX, Series},
+    replica::{About, EndedVendorCall},
 };
 
-use super::super::replica::{About, EndedVendorCall};
+use crate::{
+    Metrics,
+    labels::{
+        ConsumerLabels, DenialLabels, OutcomeLabels, ResourceLabels, ResourceOutcomeLabels, WaitLabels,
+        outcome_label, reason_label,
+    },
+    seconds,
+    series::{CachedCount, Labels, SERIES_MAX, Series},
+};
 
 /// Permits whose calls were counted before their releases, at most; the oldest are forgotten first.
 const REPORTED_MAX: usize = 10_000;
@@ -26,7 +29,7 @@ const REPORTED_MAX: usize = 10_000;
 const DONE: &str = "done";
 const FAILED: &str = "failed";
 
-/// Caches the series of each resource: to find one takes a lock, and a string.
+/// Caches the series of each resource: a lookup takes a lock and allocates a string.
 pub(super) struct Counts {
     metrics: Metrics,
     by_resource: HashMap<ResourceName, ResourceCounts>,
@@ -89,12 +92,12 @@ impl Counts {
         let (metrics, of) = self.of(resource);
         add(&mut of.grants, &metrics.grants, || ResourceLabels::of(resource), 1);
         add(&mut of.waited, &metrics.waited, || ResourceLabels::of(resource), waited.as_nanos());
-        // So that it is there from the first grant on: rates need a beginning.
+        // The series exists from the first grant, because a rate needs a first sample.
         add(&mut of.held, &metrics.held, || ResourceLabels::of(resource), 0);
         let consumer = &acquire.consumer;
         if !of.by_consumer.get(consumer).is_some_and(|count| count.add(1)) {
             let count = metrics.consumer_grants.add(ConsumerLabels::of(resource, consumer), 1);
-            // Those without a series of their own are looked up each time, and never make the others be looked through.
+            // Consumers without their own series are not cached, so they never trigger a sweep of the cache.
             if count.exists() {
                 if of.by_consumer.len() >= SERIES_MAX {
                     of.by_consumer.retain(|_, count| count.exists());
@@ -151,7 +154,7 @@ impl Counts {
         }
     }
 
-    /// Counts what became of work.
+    /// Counts the results of work that a client reports.
     pub fn count_work(&mut self, work: &WorkReport) {
         let resource = &work.resource;
         // They are removed with the others of the resource.
@@ -224,10 +227,6 @@ fn add<L: Labels>(cached: &mut CachedCount, series: &Series<L>, labels: impl FnO
     }
 }
 
-fn seconds(span: Nanos) -> f64 {
-    span.as_nanos() as f64 / 1e9
-}
-
 fn wait_label(answer: &CommandResult) -> &'static str {
     match answer {
         Ok(CommandOutcome::Denied(_)) => "denied",
@@ -238,91 +237,4 @@ fn wait_label(answer: &CommandResult) -> &'static str {
 }
 
 #[cfg(test)]
-mod tests {
-    use prometheus_client::{encoding::text::encode, registry::Registry};
-
-    use super::*;
-
-    fn call(permit: Option<u64>, outcome: CallOutcome, held_for: Option<Nanos>) -> EndedVendorCall {
-        let resource = ResourceName::new("acme").unwrap();
-        EndedVendorCall { resource, permit: permit.map(PermitId), outcome, held_for }
-    }
-
-    #[test]
-    fn a_call_counts_once_whoever_tells_of_it() {
-        let mut registry = Registry::default();
-        let mut counts = Counts::new(Metrics::new(&mut registry));
-        let held = Some(Nanos::from_secs(2));
-        // Reported twice, then released.
-        counts.count_call(&call(Some(1), CallOutcome::Throttled, None));
-        counts.count_call(&call(Some(1), CallOutcome::Throttled, None));
-        counts.count_call(&call(Some(1), CallOutcome::Throttled, held));
-        counts.count_call(&call(Some(2), CallOutcome::Ok, held));
-        counts.count_call(&call(Some(3), CallOutcome::NotSent, held));
-        // Without a permit nobody can tell calls apart.
-        counts.count_call(&call(None, CallOutcome::Ok, None));
-        counts.count_call(&call(None, CallOutcome::Ok, None));
-
-        let mut text = String::new();
-        encode(&mut text, &registry).unwrap();
-        for line in [
-            r#"vendor_calls_total{resource="acme",outcome="throttled"} 1"#,
-            r#"vendor_calls_total{resource="acme",outcome="ok"} 3"#,
-            r#"releases_total{outcome="not_sent"} 1"#,
-            r#"held_seconds_total{resource="acme"} 6.0"#,
-            "hold_seconds_count 3",
-        ] {
-            assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
-        }
-        assert_eq!(text.matches("vendor_calls_total{").count(), 2, "{text}");
-
-        counts.forget(&ResourceName::new("acme").unwrap());
-        text.clear();
-        encode(&mut text, &registry).unwrap();
-        assert!(!text.contains("acme"), "{text}");
-    }
-
-    #[test]
-    fn work_is_counted_until_its_resource_is_gone() {
-        let mut registry = Registry::default();
-        let mut counts = Counts::new(Metrics::new(&mut registry));
-        let resource = ResourceName::new("acme").unwrap();
-        let work = WorkReport {
-            resource: resource.clone(),
-            dead_letters: 2,
-            batch_records_done: 95,
-            batch_records_failed: 5,
-        };
-        counts.count_work(&work);
-        counts.count_work(&WorkReport { batch_records_done: 0, ..work });
-        let text = |registry: &Registry| {
-            let mut text = String::new();
-            encode(&mut text, registry).unwrap();
-            text
-        };
-        let found = text(&registry);
-        for line in [
-            r#"dead_letters_total{resource="acme"} 4"#,
-            r#"batch_records_total{resource="acme",outcome="done"} 95"#,
-            r#"batch_records_total{resource="acme",outcome="failed"} 10"#,
-        ] {
-            assert!(found.lines().any(|found| found == line), "{line} in\n{found}");
-        }
-        counts.forget(&resource);
-        assert!(!text(&registry).contains("acme"));
-    }
-
-    #[test]
-    fn unknown_operations_are_logged_once_in_a_while() {
-        let mut registry = Registry::default();
-        let mut counts = Counts::new(Metrics::new(&mut registry));
-        let (one, other) = (ResourceName::new("one").unwrap(), ResourceName::new("other").unwrap());
-        let mut is_logged = |resource, at| counts.count_unknown_operation(resource, Nanos::from_secs(at));
-        assert!(is_logged(&one, 5) && !is_logged(&one, 5) && !is_logged(&one, 64));
-        assert!(is_logged(&other, 64));
-        assert!(is_logged(&one, 65) && !is_logged(&one, 66));
-        let mut text = String::new();
-        encode(&mut text, &registry).unwrap();
-        assert!(text.contains("unknown_operations_total{resource=\"one\"} 5\n"), "{text}");
-    }
-}
+mod tests;

@@ -1,7 +1,7 @@
-//! The gauges that are read from the state: limits, keys that are stopped or paced, refused calls, the queue. They are made of one
-//! copy of the figures whenever somebody reads the metrics, in the reader's thread, and nothing is kept in between.
+//! The gauges that are read from the state: limits, stopped and paced keys, refused calls, and the queue. Each scrape takes one copy of
+//! the figures and evaluates it on its own thread.
 //!
-//! Those of the state are the same on each node; requests wait only on the leader.
+//! The gauges of the state are the same on every node. Only the leader has waiting requests.
 
 mod fullest;
 
@@ -15,12 +15,12 @@ use prometheus_client::{
 };
 use tollgate_limiter::{Label, Nanos, ResourceName};
 use tollgate_queue::{PriorityWaiting, WaitingByPriority};
+use tollgate_replica::{handle::ReplicaHandle, replica::Figures};
 
 use self::fullest::{Fullest, LimitGauge};
 use crate::{
-    handle::ReplicaHandle,
-    metrics::{OTHERS, reason_label},
-    replica::Figures,
+    labels::{OTHERS, reason_label},
+    seconds,
     series::SERIES_MAX,
 };
 
@@ -73,7 +73,7 @@ fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting }: Figur
                 .map(|(key, pace)| (of.name.clone(), key, pace.rate as f64 / pace.full_rate.max(1) as f64)),
         );
     }
-    // The copy is let go as soon as possible: while it is there, the replica copies what it changes.
+    // Drop the copy early: while it exists, the replica must copy whatever it changes.
     drop(resources);
     limits.encode(encoder)?;
     let of_key = |resource, key| [("resource", text(resource)), ("key", label(key))];
@@ -156,8 +156,4 @@ fn text(name: &ResourceName) -> &str {
 
 fn label(label: &Label) -> &str {
     label.as_str()
-}
-
-fn seconds(span: Nanos) -> f64 {
-    span.as_nanos() as f64 / 1e9
 }

@@ -5,8 +5,8 @@ use std::{cmp::Reverse, fmt};
 use prometheus_client::{encoding::DescriptorEncoder, registry::Unit};
 use tollgate_limiter::{CounterFigures, LimitName, Nanos, ResourceName};
 
-use super::{gauge, seconds};
-use crate::{metrics::OTHERS, series::SERIES_MAX};
+use super::gauge;
+use crate::{labels::OTHERS, seconds, series::SERIES_MAX};
 
 /// A limit, or one key of it.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(super) struct LimitGauge {
     pub resource: ResourceName,
     pub limit: LimitName,
     pub figures: CounterFigures,
-    /// How long it takes until all of it is available again; of slots nobody knows.
+    /// How long it takes until all of it is available again; unknown for slots.
     pub period: Option<Nanos>,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Fullest {
     rest: Option<Sums>,
 }
 
-/// What limits come to together.
+/// The sums of several limits.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sums {
     amount: u64,

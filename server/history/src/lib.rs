@@ -1,10 +1,11 @@
-//! What the fleet did to its vendors during the last hour, day and week: calls, failures, requests that waited, and who used the quota.
+//! The history of the last hour, day and week: calls to vendors, failures, waiting requests, and who used the quota.
 //!
-//! The history follows from the log alone, so it is the same on each node, and outlives every leader. It is part of snapshots, but not of
-//! the digest: nothing is decided by it. Its memory is bounded: the busiest resources and consumers have figures of their own, and those
-//! of all others are summed ([`busiest`]).
+//! The history is replicated state, like the limiter: a function of the log, without clocks or I/O. It is the same on every node and
+//! survives a change of leader. Snapshots contain it. The digest does not, because no decision depends on it.
 //!
-//! Requests wait only at the leader, which has the log tell how many do (`replica/queue_samples.rs`, decision 25).
+//! Its memory is bounded: the busiest resources and consumers have their own figures, and all others are summed ([`busiest`]).
+//!
+//! Requests wait only on the leader, so the leader writes the lengths of its queues to the log ([`QueueLength`], decision 25).
 
 mod busiest;
 mod series;
@@ -21,17 +22,27 @@ pub use self::{
     series::Period,
     view::{ConsumerView, HistoryView, ResourceView},
 };
-use crate::entry::QueueLength;
 
-/// How often the log tells how many requests wait, while any do.
+/// How often the log records the lengths of the queues, while requests wait.
 pub const QUEUES_RECORDED_EVERY: Nanos = Nanos::from_secs(10);
+
+/// How many requests wait for a resource, at the leader.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct QueueLength {
+    /// Which resource.
+    #[n(0)]
+    pub resource: ResourceName,
+    /// How many requests.
+    #[n(1)]
+    pub waiting: u64,
+}
 
 /// The history. Cloning is cheap: the copies share what neither has changed since.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct History {
     #[n(0)]
     resources: Busiest<ResourceName, ResourceHistory>,
-    /// When the log last told how many requests wait.
+    /// When the log last recorded the lengths of the queues.
     #[n(1)]
     queues_recorded_at: ClusterTime,
 }
@@ -49,10 +60,10 @@ struct ResourceHistory {
     server_errors: Series,
     #[n(4)]
     timeouts: Series,
-    /// The most that waited at a time.
+    /// The highest number of requests that waited at the same time.
     #[n(5)]
     waiting: Series,
-    /// What calls weighed, by who made them.
+    /// The cost of calls, by consumer.
     #[n(6)]
     consumers: Busiest<Label, Series>,
 }
@@ -63,7 +74,7 @@ impl History {
         self.resources.is_empty()
     }
 
-    /// Whether it is time that the log tells how many requests wait.
+    /// Whether the log is due to record the lengths of the queues.
     pub fn wants_queues(&self, now: ClusterTime) -> bool {
         now.since(self.queues_recorded_at) >= QUEUES_RECORDED_EVERY
     }
@@ -71,7 +82,7 @@ impl History {
     /// Records what an entry changed about calls.
     pub fn record_calls(&mut self, now: ClusterTime, changes: &[CallChange]) {
         for change in changes {
-            // A correction is no reason for a part of its own: it would push out another, and find nothing to correct.
+            // A correction does not create a part: the new part would evict another one, and have nothing to correct.
             let resource = match change.calls > 0 || change.failure.is_some() {
                 true => self.resources.part(&change.resource, now),
                 false => self.resources.known_part(&change.resource),
@@ -90,7 +101,7 @@ impl History {
 
     /// Records how many requests wait at the leader.
     pub fn record_queues(&mut self, now: ClusterTime, queues: &[QueueLength]) {
-        // First all: one may take the place of another.
+        // Add all names first, because one can evict another.
         queues.iter().for_each(|queue| self.resources.add(&queue.resource, now));
         let mut others = 0;
         for QueueLength { resource, waiting } in queues {

@@ -28,7 +28,7 @@ pub struct HistoryView {
 /// The counts of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ResourceView {
-    /// Which; none for the sum of several.
+    /// The resource; none for the sum of several.
     #[n(0)]
     pub resource: Option<ResourceName>,
     /// Calls that were permitted, without those that were never sent.
@@ -60,10 +60,10 @@ pub struct ResourceView {
 /// What a consumer used.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ConsumerView {
-    /// Who; may be empty.
+    /// The consumer; may be empty.
     #[n(0)]
     pub consumer: Label,
-    /// What its calls weighed.
+    /// The cost of its calls.
     #[n(1)]
     pub cost: Vec<u64>,
 }

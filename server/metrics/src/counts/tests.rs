@@ -1,0 +1,86 @@
+use prometheus_client::{encoding::text::encode, registry::Registry};
+
+use super::*;
+
+fn call(permit: Option<u64>, outcome: CallOutcome, held_for: Option<Nanos>) -> EndedVendorCall {
+    let resource = ResourceName::new("acme").unwrap();
+    EndedVendorCall { resource, permit: permit.map(PermitId), outcome, held_for }
+}
+
+#[test]
+fn a_call_counts_once_whoever_tells_of_it() {
+    let mut registry = Registry::default();
+    let mut counts = Counts::new(Metrics::new(&mut registry));
+    let held = Some(Nanos::from_secs(2));
+    // Reported twice, then released.
+    counts.count_call(&call(Some(1), CallOutcome::Throttled, None));
+    counts.count_call(&call(Some(1), CallOutcome::Throttled, None));
+    counts.count_call(&call(Some(1), CallOutcome::Throttled, held));
+    counts.count_call(&call(Some(2), CallOutcome::Ok, held));
+    counts.count_call(&call(Some(3), CallOutcome::NotSent, held));
+    // Without a permit nobody can tell calls apart.
+    counts.count_call(&call(None, CallOutcome::Ok, None));
+    counts.count_call(&call(None, CallOutcome::Ok, None));
+
+    let mut text = String::new();
+    encode(&mut text, &registry).unwrap();
+    for line in [
+        r#"vendor_calls_total{resource="acme",outcome="throttled"} 1"#,
+        r#"vendor_calls_total{resource="acme",outcome="ok"} 3"#,
+        r#"releases_total{outcome="not_sent"} 1"#,
+        r#"held_seconds_total{resource="acme"} 6.0"#,
+        "hold_seconds_count 3",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+    }
+    assert_eq!(text.matches("vendor_calls_total{").count(), 2, "{text}");
+
+    counts.forget(&ResourceName::new("acme").unwrap());
+    text.clear();
+    encode(&mut text, &registry).unwrap();
+    assert!(!text.contains("acme"), "{text}");
+}
+
+#[test]
+fn work_is_counted_until_its_resource_is_gone() {
+    let mut registry = Registry::default();
+    let mut counts = Counts::new(Metrics::new(&mut registry));
+    let resource = ResourceName::new("acme").unwrap();
+    let work = WorkReport {
+        resource: resource.clone(),
+        dead_letters: 2,
+        batch_records_done: 95,
+        batch_records_failed: 5,
+    };
+    counts.count_work(&work);
+    counts.count_work(&WorkReport { batch_records_done: 0, ..work });
+    let text = |registry: &Registry| {
+        let mut text = String::new();
+        encode(&mut text, registry).unwrap();
+        text
+    };
+    let found = text(&registry);
+    for line in [
+        r#"dead_letters_total{resource="acme"} 4"#,
+        r#"batch_records_total{resource="acme",outcome="done"} 95"#,
+        r#"batch_records_total{resource="acme",outcome="failed"} 10"#,
+    ] {
+        assert!(found.lines().any(|found| found == line), "{line} in\n{found}");
+    }
+    counts.forget(&resource);
+    assert!(!text(&registry).contains("acme"));
+}
+
+#[test]
+fn unknown_operations_are_logged_once_in_a_while() {
+    let mut registry = Registry::default();
+    let mut counts = Counts::new(Metrics::new(&mut registry));
+    let (one, other) = (ResourceName::new("one").unwrap(), ResourceName::new("other").unwrap());
+    let mut is_logged = |resource, at| counts.count_unknown_operation(resource, Nanos::from_secs(at));
+    assert!(is_logged(&one, 5) && !is_logged(&one, 5) && !is_logged(&one, 64));
+    assert!(is_logged(&other, 64));
+    assert!(is_logged(&one, 65) && !is_logged(&one, 66));
+    let mut text = String::new();
+    encode(&mut text, &registry).unwrap();
+    assert!(text.contains("unknown_operations_total{resource=\"one\"} 5\n"), "{text}");
+}

@@ -1,0 +1,21 @@
+//! The Prometheus metrics of a replica. The replica does not know this crate.
+//!
+//! * [`Metrics`] declares the counters, gauges and histograms.
+//! * [`Recorder`] updates them. It implements the replica's [`Observer`](tollgate_replica::observer::Observer).
+//! * [`Gauges`] reads the figures of limits and queues from the replica on every scrape.
+//! * [`series`] bounds the number of series whose labels users choose.
+
+mod counts;
+mod gauges;
+pub mod labels;
+mod metrics;
+mod recorder;
+pub mod series;
+
+pub use self::{gauges::Gauges, metrics::Metrics, recorder::Recorder};
+
+use tollgate_limiter::Nanos;
+
+fn seconds(duration: Nanos) -> f64 {
+    duration.as_nanos() as f64 / 1e9
+}

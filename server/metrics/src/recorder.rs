@@ -1,0 +1,98 @@
+//! Records the reports of a replica in its metrics.
+
+use tollgate_limiter::{Label, ResourceName};
+use tollgate_replica::{
+    call::{ReplicaError, Reply},
+    clock,
+    observer::{Observation, Observer, Progress},
+    replica::About,
+};
+use tracing::warn;
+
+use crate::{Metrics, counts::Counts, seconds};
+
+/// The [`Observer`] that updates [`Metrics`].
+pub struct Recorder {
+    metrics: Metrics,
+    counts: Counts,
+    // The limiter's totals at the previous tick.
+    leases_expired: u64,
+    circuits_opened: u64,
+}
+
+impl Recorder {
+    /// A recorder for these metrics.
+    pub fn new(metrics: Metrics) -> Recorder {
+        Recorder { counts: Counts::new(metrics.clone()), metrics, leases_expired: 0, circuits_opened: 0 }
+    }
+}
+
+impl Observer for Recorder {
+    fn on_reply(&mut self, result: &Result<Reply, ReplicaError>, about: &About) {
+        match result {
+            Ok(Reply::Command { result: answer, waited }) => self.counts.count(answer, *waited, about),
+            Err(ReplicaError::QueueFull { .. }) => self.counts.count_queue_full(about),
+            _ => {}
+        }
+    }
+
+    fn observe(&mut self, observation: Observation) {
+        let Recorder { metrics, counts, .. } = self;
+        match observation {
+            Observation::VendorCallsEnded(calls) => calls.iter().for_each(|call| counts.count_call(call)),
+            Observation::PermitsGivenBack(permits) => _ = metrics.grants_undelivered.inc_by(permits),
+            Observation::WorkReported(work) => counts.count_work(&work),
+            Observation::GaveUp { after } => counts.observe_wait("cancelled", after),
+            Observation::Committed { commands, after } => {
+                metrics.commands_per_entry.observe(commands as f64);
+                metrics.commit_seconds.observe(seconds(after));
+            }
+            Observation::LogSynced { took, log_bytes } => {
+                metrics.fsync_seconds.observe(seconds(took));
+                metrics.log_bytes.set(gauge(log_bytes));
+            }
+            Observation::ResourceGone(resource) => counts.forget(&resource),
+            Observation::UnknownOperation { resource, operation, meant } => {
+                if counts.count_unknown_operation(&resource, clock::monotonic()) {
+                    log_unknown_operation(&resource, &operation, meant.as_ref());
+                }
+            }
+        }
+    }
+
+    fn on_tick(&mut self, progress: &Progress<'_>) {
+        let (Progress { status, totals, .. }, metrics) = (progress, &self.metrics);
+        metrics.term.set(gauge(status.term));
+        metrics.is_leader.set(i64::from(status.leader == Some(status.id)));
+        metrics.leader_id.set(gauge(status.leader.unwrap_or_default()));
+        metrics.commit_index.set(gauge(status.commit_index));
+        metrics.applied_index.set(gauge(status.applied_index));
+        metrics.snapshot_index.set(gauge(progress.snapshot_index));
+        metrics.resources.set(gauge(totals.resources));
+        metrics.permits_live.set(gauge(totals.permits_live));
+        metrics.permits_leased.set(gauge(totals.permits_leased));
+        metrics.results.set(gauge(totals.results));
+        metrics.result_bytes.set(gauge(totals.result_bytes));
+        metrics.counter_bytes.set(gauge(totals.counter_bytes));
+        metrics.disk_is_low.set(i64::from(status.disk_is_low));
+        // Every node applies these events, but only the leader counts them, so that the sum over all nodes is right.
+        if progress.is_serving {
+            metrics.leases_expired.inc_by(totals.leases_expired.saturating_sub(self.leases_expired));
+            metrics.circuits_opened.inc_by(totals.circuits_opened.saturating_sub(self.circuits_opened));
+        }
+        (self.leases_expired, self.circuits_opened) = (totals.leases_expired, totals.circuits_opened);
+    }
+}
+
+/// Logs that a call named an operation that its resource does not know.
+fn log_unknown_operation(resource: &ResourceName, operation: &Label, meant: Option<&Label>) {
+    let advice = match meant {
+        Some(meant) => format!("did you mean `{meant}`?"),
+        None => "if it is right, add it to the known_operations of the resource".to_owned(),
+    };
+    warn!(%resource, %operation, "a call names an operation that the resource does not know, so no limit on operations counts it; {advice}");
+}
+
+fn gauge(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
