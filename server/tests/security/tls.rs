@@ -76,8 +76,15 @@ impl Port {
         let (_, health) = tonic_health::server::health_reporter();
         let tls = Some(live.clone());
         let (listener, never) = (listener.into_std().unwrap(), CancellationToken::new());
-        let serving =
-            ports::serve(ports::CLIENTS, listener, tls, Routes::new(health), Threads::current(), Counter::default(), never);
+        let serving = ports::serve(
+            ports::CLIENTS,
+            listener,
+            tls,
+            Routes::new(health),
+            Threads::current(),
+            Counter::default(),
+            never,
+        );
         let served = AbortOnDropHandle::new(tokio::spawn(async { serving.await.unwrap() }));
         Port { address, files, live, metrics, _tasks: [watch, served] }
     }

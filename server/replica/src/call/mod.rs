@@ -9,6 +9,7 @@ mod work_report;
 use std::{fmt, sync::Arc};
 
 use minicbor::{Decode, Encode};
+use tollgate_history::Period;
 use tollgate_limiter::{
     CallTarget, Command, Label, LogVersion, Nanos, RequestId, ResourceName, ResourcePattern, TokenId, Work,
 };
@@ -19,10 +20,7 @@ pub use self::{
     reply::{ClusterView, MemberChange, MemberView, Reply},
     work_report::WorkReport,
 };
-use super::{
-    history::Period,
-    members::{Member, NodeId},
-};
+use super::members::{Member, NodeId};
 
 /// One call.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
