@@ -106,7 +106,7 @@ pub struct Server {
     peer_port: Port,
     _http_port: Port,
     _tls_tasks: Vec<AbortOnDropHandle<()>>,
-    _pool: ThreadPool,
+    pool: ThreadPool,
 }
 
 /// The TLS of each port, and the tasks that keep it up to date.
@@ -245,7 +245,7 @@ impl Server {
             peer_port,
             _http_port: http_port,
             _tls_tasks: tls.tasks,
-            _pool: pool,
+            pool,
         })
     }
 
@@ -257,6 +257,11 @@ impl Server {
     /// The state that its services share.
     pub fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// The threads that serve its clients.
+    pub fn threads(&self) -> &Threads {
+        self.pool.threads()
     }
 
     /// Serves until `stop`, and then shuts down in order.

@@ -32,6 +32,7 @@ use tollgate_server::{
     config::{Config, Settings, Size, check},
     node::Node,
     server::{Server, ServerError},
+    threads::Threads,
 };
 use tonic::transport::{Channel, Endpoint};
 
@@ -57,6 +58,7 @@ pub struct Cluster {
 
 struct Running {
     node: Node,
+    threads: Threads,
     end: watch::Sender<End>,
     thread: JoinHandle<Result<(), ServerError>>,
 }
@@ -91,10 +93,10 @@ impl Cluster {
         let (end, ends) = watch::channel(End::NotYet);
         let (started, starts) = mpsc::channel();
         let thread = thread::spawn(move || run(config, &started, ends));
-        let Ok(node) = starts.recv_timeout(PATIENCE) else {
+        let Ok((node, threads)) = starts.recv_timeout(PATIENCE) else {
             panic!("node {id} does not start: {:?}", thread.join());
         };
-        self.running.insert(id, Running { node, end, thread });
+        self.running.insert(id, Running { node, threads, end, thread });
     }
 
     fn config(&self, id: NodeId, settings: Settings) -> Config {
@@ -132,14 +134,14 @@ impl Cluster {
     }
 
     fn end(&mut self, id: NodeId, how: End) -> Result<(), ServerError> {
-        let Running { node: _, end, thread } = self.running.remove(&id).expect("a running node");
+        let Running { end, thread, .. } = self.running.remove(&id).expect("a running node");
         end.send_replace(how);
         thread.join().expect("a node does not panic")
     }
 
     /// Waits until a node ends by itself, and says why.
     pub fn ended(&mut self, id: NodeId) -> Result<(), ServerError> {
-        let Running { node: _, end, thread } = self.running.remove(&id).expect("a running node");
+        let Running { end, thread, .. } = self.running.remove(&id).expect("a running node");
         let ended = thread.join().expect("a node does not panic");
         drop(end);
         ended
@@ -176,6 +178,11 @@ impl Cluster {
     /// What a running node shares with its services.
     pub fn node(&self, id: NodeId) -> &Node {
         &self.running[&id].node
+    }
+
+    /// The threads that serve a running node's clients.
+    pub fn threads(&self, id: NodeId) -> &Threads {
+        &self.running[&id].threads
     }
 
     /// Where clients reach a node.
@@ -215,14 +222,14 @@ impl Drop for Cluster {
 /// The life of a node, on its own thread.
 fn run(
     config: Config,
-    started: &mpsc::Sender<Node>,
+    started: &mpsc::Sender<(Node, Threads)>,
     mut ends: watch::Receiver<End>,
 ) -> Result<(), ServerError> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(async {
         let server = start(config).await?;
         // If the cluster is gone already, so is the other end of `ends`.
-        let _ = started.send(server.node().clone());
+        let _ = started.send((server.node().clone(), server.threads().clone()));
         let mut kills = ends.clone();
         let stopped = async move { _ = ends.wait_for(|end| *end == End::Stop).await };
         tokio::select! {

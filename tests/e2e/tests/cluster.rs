@@ -1,12 +1,13 @@
 //! Three whole nodes over real sockets and real files: any node answers, nothing acknowledged is lost.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs, sync::mpsc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout};
 use tollgate_e2e::{
     cluster::{Cluster, PATIENCE},
     samples::{acquire, plenty, slots},
 };
+use tollgate_limiter::{Acquire, Command, CommandOutcome, ResourceName};
 use tollgate_proto::v1::{
     AcquirePermitRequest, AcquirePermitsRequest, AddMemberRequest, CreateResourceRequest, GetClusterRequest,
     GetResourceUsageRequest, GrantedPermit, MemberRole, ReleasePermitRequest, RemoveMemberRequest,
@@ -347,4 +348,28 @@ async fn a_node_that_lost_its_disk_is_refused() {
     assert!(matches!(why, ServerError::Expelled(Expelled::Wiped(id)) if id == node), "{why}");
     let survivor = cluster.running()[0];
     granted_at_last(&cluster, survivor, "afterwards").await;
+}
+
+#[tokio::test]
+async fn nodes_replicate_while_all_their_connection_threads_stand_still() {
+    let cluster = with_slots(2).await;
+    let mut stalls = Vec::new();
+    for runtime in cluster.running().into_iter().flat_map(|id| cluster.threads(id).runtimes()) {
+        let ((stall, stalled), (began, begins)) = (mpsc::channel::<()>(), mpsc::channel());
+        runtime.spawn(async move { (began.send(()), stalled.recv()) });
+        begins.recv().unwrap();
+        stalls.push(stall);
+    }
+    let call = Call::from(Command::from(Acquire::new(ResourceName::new(RESOURCE).unwrap())));
+    let leader = cluster.leader().await;
+    let reply = cluster.node(leader).router.call(call, PATIENCE).await.unwrap();
+    assert!(matches!(reply.answer(), Some(Ok(CommandOutcome::Granted(_)))), "{reply:?}");
+
+    let mut client = Box::pin(granted_at_last(&cluster, leader, "client"));
+    assert!(
+        timeout(Duration::from_millis(200), &mut client).await.is_err(),
+        "clients are served on those threads"
+    );
+    drop(stalls);
+    client.await;
 }

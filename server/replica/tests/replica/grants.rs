@@ -1,7 +1,13 @@
 //! What a healthy cluster answers.
 
-use tollgate_limiter::{Command, CommandError, KnownOperations, Label, UnknownOperations, UpdateResource};
-use tollgate_replica::call::{Call, Query, ReplicaError, Reply};
+use tollgate_limiter::{
+    CallOutcome, CallResult, Command, CommandError, KnownOperations, Label, PermitId, Release, ResultBytes,
+    UnknownOperations, UpdateResource,
+};
+use tollgate_replica::{
+    call::{Call, Query, ReplicaError, Reply},
+    replica::Event,
+};
 
 use crate::{cluster::Cluster, with_seeds, words::*};
 
@@ -230,4 +236,29 @@ fn a_released_slot_is_free_at_once() {
     let permit = granted(&cluster.ask(acquire(""))).permit;
     cluster.ask(release(permit));
     granted(&cluster.ask(acquire("")));
+}
+
+#[test]
+fn a_permit_is_given_back_though_too_much_is_uncommitted() {
+    let mut cluster = Cluster::found(1, 3);
+    cluster.ask(create(1));
+    let permit = granted(&cluster.ask(acquire(""))).permit;
+    let leader = cluster.elect();
+    (1..=3).filter(|id| *id != leader).for_each(|id| cluster.set_write_delay(id, 200));
+    let bytes = ResultBytes::new(&[0; 16_000]).unwrap();
+    let result = Some(CallResult { bytes, ttl: CallResult::TTL_MIN });
+    let large = command(Command::Release(Release { result, ..Release::with(PermitId(99), CallOutcome::Ok) }));
+    let flood =
+        |cluster: &mut Cluster| (0..1_200).map(|_| cluster.call(leader, large.clone())).collect::<Vec<_>>();
+    flood(&mut cluster);
+    cluster.inject(leader, Event::Undelivered(permit));
+    let next = flood(&mut cluster)[0];
+    cluster.run_until("the next call has its reply", |cluster| cluster.reply(next).is_some());
+    assert!(
+        matches!(cluster.reply(next), Some(Err(ReplicaError::Overloaded { .. }))),
+        "Raft drops the entry"
+    );
+    (1..=3).for_each(|id| cluster.set_write_delay(id, 0));
+    cluster.run(5_000);
+    assert_eq!(holders(&cluster.ask(usage())), []);
 }
