@@ -48,7 +48,7 @@ enum What {
     },
     /// Creates a client's certificate: NAME.pem and NAME.key.
     Client {
-        /// The client's DNS name. Give the client permissions with `tollgate token create --certificate NAME`.
+        /// The client's DNS name. `tollgate token create --certificate NAME` gives the client its permissions.
         name: String,
     },
 }

@@ -14,7 +14,7 @@ pub enum Fatal {
     #[error("the log cannot be written: {0}; this node stops; fix the disk and restart the node")]
     LogWrite(String),
     /// A thread cannot be started.
-    #[error("cannot start a thread: {0}")]
+    #[error("the system refuses to start a thread: {0}")]
     NoThread(io::Error),
     /// The log cannot be read.
     #[error("the log in {path} cannot be read: {reason}; if it cannot be restored, remove this member and add it under a new id", path = path.display())]
