@@ -7,10 +7,10 @@ use tollgate_presentation::json;
 
 use super::{
     Failure, Output,
-    decision::{denied_text, granted_json, granted_text},
+    decision::{denied_text, granted_text},
     duration,
     failure::Code,
-    run,
+    messages, run,
 };
 
 #[derive(Debug, clap::Args)]
@@ -86,7 +86,8 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
         Ok(permit) if args.command.is_empty() => {
             // Who names the request may be after the permit that it had before.
             let permit = if args.request_id.is_none() { run::usable(permit).await? } else { permit };
-            output.print(|| granted_text(&permit), || granted_json(&permit))?;
+            let granted = messages::granted(&permit);
+            output.print(|| granted_text(&granted), || json::granted(&granted))?;
             // The permit outlives this process: whoever uses the printed id renews and releases it.
             permit.detach();
             Ok(ExitCode::SUCCESS)
@@ -94,7 +95,8 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
         Ok(permit) => run::run(permit, &args.command).await,
         // With a command, standard output belongs to that command.
         Err(Error::Denied(denial)) if args.command.is_empty() => {
-            output.print(|| denied_text(&denial), || json::denied(&denial))?;
+            let denied = messages::denied(&denial);
+            output.print(|| denied_text(&denied), || json::denied(&denied))?;
             Ok(Code::Denied.into())
         }
         Err(error) => Err(error.into()),

@@ -1,13 +1,11 @@
-//! How the decision on a permit is shown.
+//! The decision on a permit as text.
 
-use std::{fmt::Write, time::Duration};
+use std::fmt::Write;
 
-use serde_json::Value;
-use tollgate_client::{BudgetCause, Denial, DenialReason, Exhausted, Permit, v1::GrantedPermit};
-use tollgate_presentation::{
-    json::{self, budget_cause},
-    text::labels,
+use tollgate_client::v1::{
+    BudgetCause, CircuitState, DenialReason, DeniedPermit, ExhaustedLimit, GrantedPermit,
 };
+use tollgate_presentation::{json::budget_cause, text::labels};
 
 use super::{
     duration,
@@ -16,30 +14,30 @@ use super::{
 };
 
 /// A permit for people.
-pub fn granted_text(permit: &Permit) -> String {
-    let again = if permit.replayed() { " (again)" } else { "" };
-    let mut text = format!("granted {} for {}{again}", permit.id(), permit.resource());
+pub fn granted_text(permit: &GrantedPermit) -> String {
+    let again = if permit.replayed { " (again)" } else { "" };
+    let mut text = format!("granted {} for {}{again}", permit.permit_id, permit.resource);
     // Writing to a String cannot fail.
-    if !permit.waited().is_zero() {
-        let _ = write!(text, "\n  waited          {}", duration::human(permit.waited()));
+    if permit.waited.is_some_and(|waited| waited != Default::default()) {
+        let _ = write!(text, "\n  waited          {}", duration::wire(permit.waited));
     }
-    if !permit.key().is_empty() {
-        let _ = write!(text, "\n  key             {}", permit.key());
+    if !permit.key.is_empty() {
+        let _ = write!(text, "\n  key             {}", permit.key);
     }
-    if let Some(within) = permit.dispatch_within() {
-        let _ = write!(text, "\n  dispatch within {}", duration::human(within));
+    if permit.use_within.is_some() {
+        let _ = write!(text, "\n  dispatch within {}", duration::wire(permit.use_within));
     }
-    if let Some(lease) = permit.held_for_another() {
-        let _ = write!(text, "\n  lease           {}", duration::human(lease));
+    if permit.lease.is_some() {
+        let _ = write!(text, "\n  lease           {}", duration::wire(permit.lease));
     }
-    for slot in permit.slots() {
+    for slot in &permit.slots {
         let _ = write!(
             text,
             "\n  slot            {} of {}, generation {}",
             slot.index, slot.limit, slot.generation
         );
     }
-    for usage in permit.usage() {
+    for usage in &permit.usage {
         let (left, amount) = (thousands(usage.available), thousands(usage.amount));
         let _ = write!(text, "\n  left            {left} of {amount} {}", usage.limit);
         if usage.shadow {
@@ -49,45 +47,29 @@ pub fn granted_text(permit: &Permit) -> String {
     text
 }
 
-/// A permit for programs, with what is left of its times.
-pub fn granted_json(permit: &Permit) -> Value {
-    let wire = |span: Duration| prost_types::Duration::try_from(span).ok();
-    json::granted(&GrantedPermit {
-        permit_id: permit.id().to_owned(),
-        key: permit.key().to_owned(),
-        use_within: permit.dispatch_within().and_then(wire),
-        lease: permit.held_for_another().and_then(wire),
-        slots: permit.slots().to_vec(),
-        usage: permit.usage().to_vec(),
-        replayed: permit.replayed(),
-        resource: permit.resource().to_owned(),
-        waited: wire(permit.waited()),
-    })
-}
-
 /// A denial for people.
-pub fn denied_text(denial: &Denial) -> String {
+pub fn denied_text(denial: &DeniedPermit) -> String {
     let mut text = format!("{}: {}", denial.resource, reason_text(denial));
     match denial.retry_after {
-        Some(retry_after) => text += &format!(": ask again in {}", duration::human(retry_after)),
-        None if denial.reason == DenialReason::OthersWait => text += ": ask again later",
+        Some(_) => text += &format!(": ask again in {}", duration::wire(denial.retry_after)),
+        None if denial.reason() == DenialReason::OthersWait => text += ": ask again later",
         None => text += " until an operator orders otherwise",
     }
-    if !denial.waited.is_zero() {
-        text += &format!(" (it waited {})", duration::human(denial.waited));
+    if denial.waited.is_some_and(|waited| waited != Default::default()) {
+        text += &format!(" (it waited {})", duration::wire(denial.waited));
     }
-    match &denial.reason {
-        DenialReason::CircuitOpen { circuit, .. } => {
-            text += &format!("\n  {}", condition::circuit_text(circuit));
+    match (denial.reason(), &denial.circuit, &denial.pace) {
+        (DenialReason::CircuitOpen, Some(circuit), _) => {
+            text += &format!("\n  {}", condition::circuit_text(circuit))
         }
-        DenialReason::Paced { pace, .. } => text += &format!("\n  {}", condition::pace_text(pace)),
+        (DenialReason::Paced, _, Some(pace)) => text += &format!("\n  {}", condition::pace_text(pace)),
         _ => {}
     }
     if !denial.exhausted.is_empty() {
         text += &format!("\n{}", exhausted_table(&denial.exhausted));
     }
     if denial.exhausted.iter().any(has_enough) {
-        // The figures are ours. The vendor may have said that there is no more.
+        // These are Tollgate's own counts. The vendor may have reported that nothing is left.
         text +=
             &format!("\n`tollgate resource why {}` says why what is left is not granted", denial.resource);
     }
@@ -95,66 +77,75 @@ pub fn denied_text(denial: &Denial) -> String {
 }
 
 /// Whether the figures alone do not explain the denial.
-fn has_enough(limit: &Exhausted) -> bool {
-    limit.budget_cause.is_none() && limit.available >= limit.requested as i64
+fn has_enough(limit: &ExhaustedLimit) -> bool {
+    limit.budget_cause() == BudgetCause::Unspecified && limit.available >= limit.requested as i64
 }
 
-/// Budgets have a column only where one stands in the way.
-fn exhausted_table(exhausted: &[Exhausted]) -> String {
-    let columns = |limit: &Exhausted| {
+/// The table has a BUDGET column only if a budget blocks the request.
+fn exhausted_table(exhausted: &[ExhaustedLimit]) -> String {
+    let columns = |limit: &ExhaustedLimit| {
         [
             limit.limit.clone(),
             limit.scope_value.clone(),
             thousands(limit.requested),
             thousands(limit.available),
             thousands(limit.amount),
-            limit.retry_after.map_or_else(|| "-".to_owned(), duration::human),
+            duration::wire(limit.retry_after),
         ]
     };
     let headings = ["LIMIT", "SCOPE", "REQUESTED", "AVAILABLE", "AMOUNT", "RETRY AFTER"];
-    if exhausted.iter().all(|limit| limit.budget_cause.is_none()) {
+    if exhausted.iter().all(|limit| limit.budget_cause() == BudgetCause::Unspecified) {
         return table(headings, &exhausted.iter().map(columns).collect::<Vec<_>>());
     }
     let [a, b, c, d, e, f] = headings;
     let with_budget = exhausted.iter().map(|limit| {
         let [a, b, c, d, e, f] = columns(limit);
-        [a, b, c, d, e, f, limit.budget_cause.map_or("-", budget_cause).to_owned()]
+        [a, b, c, d, e, f, budget_cause(limit.budget_cause()).unwrap_or("-").to_owned()]
     });
     table([a, b, c, d, e, f, "BUDGET"], &with_budget.collect::<Vec<_>>())
 }
 
-fn reason_text(denial: &Denial) -> String {
-    match &denial.reason {
-        DenialReason::LimitExhausted => format!("denied by {}", denial.limit),
-        DenialReason::Paused(pause) => format!("denied: {pause}"),
+fn reason_text(denial: &DeniedPermit) -> String {
+    let DeniedPermit { limit, budget, paused_key: key, .. } = denial;
+    let of_key = if key.is_empty() { String::new() } else { format!(" of key {key}") };
+    match denial.reason() {
+        DenialReason::LimitExhausted => format!("denied by {limit}"),
+        DenialReason::Paused => format!("denied: {}", pause_text(denial)),
         DenialReason::KeyUnavailable => "denied: no key is active".to_owned(),
-        DenialReason::BudgetExhausted { budget, .. } => budget_text(denial, budget),
-        DenialReason::OthersWait => format!("denied: others wait for {} first", denial.limit),
+        DenialReason::BudgetExhausted => {
+            let binding = denial.exhausted.iter().find(|exhausted| exhausted.limit == *limit);
+            match binding.map(ExhaustedLimit::budget_cause) {
+                Some(BudgetCause::Schedule) => format!("denied: budget {budget} is closed at this hour"),
+                Some(BudgetCause::Ceiling) => format!("denied: budget {budget} has had its share of {limit}"),
+                _ => format!("denied: what is left of {limit} is kept for other budgets"),
+            }
+        }
+        DenialReason::OthersWait => format!("denied: others wait for {limit} first"),
         DenialReason::CallUnderWay => "denied: another makes the call".to_owned(),
-        DenialReason::CircuitOpen { key, circuit, .. } => {
-            format!("denied: the circuit{} is {circuit}", of_key(key))
-        }
-        DenialReason::Paced { calls: Some(calls), .. } => {
-            format!("denied: calls with {} are paced", labels(calls))
-        }
-        DenialReason::Paced { .. } if !denial.limit.is_empty() => {
-            format!("denied: calls of {} are paced", denial.limit)
-        }
-        DenialReason::Paced { key, .. } => format!("denied: calls{} are paced", of_key(key)),
-        _ => "denied".to_owned(),
+        DenialReason::CircuitOpen => match denial.circuit.as_ref().map(|circuit| circuit.state()) {
+            Some(CircuitState::HalfOpen) => format!("denied: the circuit{of_key} is half-open"),
+            _ => format!("denied: the circuit{of_key} is open"),
+        },
+        DenialReason::Paced => match &denial.calls {
+            Some(calls) => format!("denied: calls with {} are paced", labels(calls)),
+            None if limit.is_empty() => format!("denied: calls{of_key} are paced"),
+            None => format!("denied: calls of {limit} are paced"),
+        },
+        DenialReason::Unspecified => "denied".to_owned(),
     }
 }
 
-fn of_key(key: &str) -> String {
-    if key.is_empty() { String::new() } else { format!(" of key {key}") }
-}
-
-fn budget_text(denial: &Denial, budget: &str) -> String {
-    let limit = &denial.limit;
-    match denial.budget_cause() {
-        Some(BudgetCause::Schedule) => format!("denied: budget {budget} is closed at this hour"),
-        Some(BudgetCause::Ceiling) => format!("denied: budget {budget} has had its share of {limit}"),
-        _ => format!("denied: what is left of {limit} is kept for other budgets"),
+fn pause_text(denial: &DeniedPermit) -> String {
+    let paused = match (denial.paused_key.as_str(), &denial.calls) {
+        // The reason of the pause names the calls.
+        ("", Some(_)) => "some calls are paused".to_owned(),
+        (key, Some(_)) => format!("some calls of key {key:?} are paused"),
+        ("", None) => "the resource is paused".to_owned(),
+        (key, None) => format!("key {key:?} is paused"),
+    };
+    match denial.pause.as_ref().filter(|pause| !pause.reason.is_empty()) {
+        Some(pause) => format!("{paused} ({})", pause.reason),
+        None => paused,
     }
 }
 
@@ -167,7 +158,7 @@ mod tests {
     #[test]
     fn a_pace_of_some_calls_names_them() {
         let calls = Some(Box::new(v1::CallScope { subject: "jane".to_owned(), ..Default::default() }));
-        let denied = v1::DeniedPermit { reason: v1::DenialReason::Paced.into(), calls, ..Default::default() };
-        assert_eq!(reason_text(&denied.into()), "denied: calls with subject `jane` are paced");
+        let denied = DeniedPermit { reason: DenialReason::Paced.into(), calls, ..Default::default() };
+        assert_eq!(reason_text(&denied), "denied: calls with subject `jane` are paced");
     }
 }

@@ -9,6 +9,7 @@ mod decision;
 mod failure;
 mod history;
 mod input;
+mod messages;
 mod output;
 mod plan;
 mod preset;

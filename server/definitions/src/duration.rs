@@ -21,7 +21,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     let parsed = humantime::parse_duration(text);
     let small = text.to_lowercase();
     if small != text && humantime::parse_duration(&small).is_ok() {
-        return Err(format!("must have its unit in small letters: `{small}`, not `{text}`"));
+        return Err(format!("must have a lower-case unit: `{small}`, not `{text}`"));
     }
     let duration =
         parsed.map_err(|_| format!("must be a duration such as 500ms, 10s or 24h, not `{text}`"))?;
@@ -89,7 +89,7 @@ mod tests {
         for (text, problem) in [
             ("10M", "`10M` is ambiguous: 1m is a minute, 1month a month"),
             ("1h 30M", "`1h 30M` is ambiguous"),
-            ("10S", "must have its unit in small letters: `10s`, not `10S`"),
+            ("10S", "must have a lower-case unit: `10s`, not `10S`"),
             ("24H", "`24h`, not `24H`"),
             ("5 Minutes", "`5 minutes`, not `5 Minutes`"),
             ("1month", "`1month` has no fixed length: write days"),

@@ -1,8 +1,9 @@
-//! A resource's definition, in the forms that people and programs give it: a [`message`] of the API, a [`file`](mod@file) in TOML, and
-//! JSON ([`json`]).
+//! The definition of a resource in its three forms: a [`message`] of the API, a TOML [`file`](mod@file), and [`json`].
 //!
-//! All forms have the same fields with the same names. A field that is left out has the default that `resource.proto` states.
-//! An error names every field or line that breaks a rule, all at once.
+//! `resource.proto` is the only list of fields. Files and JSON are read and written by [reflection](reflect), so a new field
+//! needs no code there. You only convert it to and from the limiter's types, in [`message`].
+//!
+//! A field that you leave out has the default that `resource.proto` states. An error lists all invalid fields or lines at once.
 
 pub mod duration;
 pub mod file;
@@ -10,5 +11,8 @@ mod invisible;
 pub mod json;
 pub mod message;
 pub mod nearest;
+pub mod reflect;
+#[cfg(test)]
+mod round_trip;
 pub mod text;
 pub mod toml_reader;

@@ -16,17 +16,17 @@ const SYNONYMS: [(&str, &str); 12] = [
     ("window", "period"),
 ];
 
-/// An error text: the word is not known, and which of the known ones was probably meant, or all of them.
+/// The error for an unknown word. Suggests the nearest known word, or lists all of them.
 pub fn unknown<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
-    format!("`{word}` is not known here; {}", meant(word, known))
+    format!("`{word}` is unknown; {}", meant(word, known))
 }
 
-/// The known word that was probably meant, as a question; or all of them.
+/// Suggests the nearest known word, or lists all of them.
 pub fn meant<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
     let known: Vec<&str> = known.collect();
     match nearest(word, known.iter().copied()) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => format!("known are `{}`", known.join("`, `")),
+        None => format!("expected one of `{}`", known.join("`, `")),
     }
 }
 
@@ -45,7 +45,7 @@ pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&
     near.or_else(|| alike().filter(|(_, near)| likeness(near) > 0.75)).map(|(near, _)| *near)
 }
 
-/// The name that differs from this one by a slip or two of the keyboard, if there is one: `hubspot/amce` is `hubspot/acme`, and
+/// The name that differs from this one by one or two typos, if there is one: `hubspot/amce` is `hubspot/acme`, and
 /// not `hubspot/beta`.
 pub fn misspelt<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let slips_max = (name.len() / 4).clamp(1, 2);

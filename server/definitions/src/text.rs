@@ -15,7 +15,7 @@ const UTF8_MARK: &[u8] = b"\xEF\xBB\xBF";
 pub fn decode(bytes: Vec<u8>) -> Result<String, Fault> {
     let bytes = to_utf8(bytes);
     if bytes.contains(&0) {
-        return Err(Fault::of_text(None, "this is no text: save it as plain text in UTF-8"));
+        return Err(Fault::of_text(None, "this is not a text file: save it as plain text in UTF-8"));
     }
     let text = String::from_utf8(bytes).map_err(|error| {
         let readable = &error.as_bytes()[..error.utf8_error().valid_up_to()];
@@ -93,7 +93,7 @@ mod tests {
             fault(b"a = 1\nb = \"Z\xFCrich\"\n"),
             "line 2: this line is not UTF-8: save the file as UTF-8"
         );
-        assert!(fault(b"PK\x03\x04\x14\x00\x06\x00").contains("this is no text"));
+        assert!(fault(b"PK\x03\x04\x14\x00\x06\x00").contains("this is not a text file"));
     }
 
     #[test]

@@ -162,7 +162,7 @@ fn each_fault_names_its_key() {
             format!(
                 "{GOOD}[tls.http]\ncertificate = \"c.pem\"\nkey = \"k.pem\"\nclient_certificates = \"no\"\n"
             ),
-            "tls.http.client_certificates: `no` is not known here",
+            "tls.http.client_certificates: `no` is unknown",
         ),
         (GOOD.replace("data_dir", "data_dirr"), "unknown key; did you mean `data_dir`?"),
         (GOOD.replace("\"/var/lib/tollgate\"", "\"\""), "node.data_dir: is required"),
@@ -202,10 +202,7 @@ fn each_fault_names_its_key() {
         (format!("{GOOD}[storage]\nsnapshot_log = \"64\""), "storage.snapshot_log: must be a size"),
         (format!("{GOOD}[storage]\nsnapshot_log = \"1B\""), "storage.snapshot_log: must be at least 1MiB"),
         (format!("{GOOD}[log]\nlevel = \"a=b=c\""), "log.level: must be error, warn"),
-        (
-            format!("{GOOD}[log]\nformat = \"jsn\""),
-            "log.format: `jsn` is not known here; did you mean `json`?",
-        ),
+        (format!("{GOOD}[log]\nformat = \"jsn\""), "log.format: `jsn` is unknown; did you mean `json`?"),
         (format!("{GOOD}[node"), "this is not TOML"),
         (GOOD.replace("[node]", "[node]\njoin = true"), "cluster.members: must be absent with join"),
     ];

@@ -3,11 +3,7 @@
 use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, MethodDescriptor};
-use tollgate_proto::v1;
-
-/// The public API.
-pub static API: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(v1::FILE_DESCRIPTOR_SET).expect(COMPILED_IN));
+pub use tollgate_definitions::reflect::API;
 
 /// The details of errors.
 pub static ERROR_DETAILS: LazyLock<DescriptorPool> =

@@ -8,7 +8,6 @@ mod browser;
 mod connect;
 mod dashboard;
 mod descriptors;
-mod message;
 mod openapi;
 mod plain;
 mod require_token;

@@ -96,7 +96,7 @@ fn what_is_shown_can_be_applied() {
     let apply_own = [&apply[..], &["--preset-file", own.to_str().unwrap()]].concat();
     cluster
         .tollgate(&apply)
-        .expect(2, "preset: `acme` is not known here")
+        .expect(2, "preset: `acme` is unknown")
         .expect(2, "for one of your own add --preset-file FILE");
     cluster
         .tollgate(&apply_own)

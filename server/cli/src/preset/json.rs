@@ -1,7 +1,7 @@
 //! Presets as JSON. Field names are those of the files; durations are in seconds.
 
 use serde_json::{Value, json};
-use tollgate_definitions::json::resource;
+use tollgate_definitions::json::write;
 use tollgate_vendors::{
     Condition, HeaderRule, RefusalPattern,
     preset::{Plan, Preset, Presets},
@@ -41,7 +41,7 @@ pub fn show(preset: &Preset, of: &Plan) -> Value {
         "title": preset.title,
         "plan": plan(of),
         "notes": preset.notes,
-        "resource": resource(&definition),
+        "resource": write(&definition),
         "parameters": preset.parameters.iter().map(|parameter| json!({
             "name": parameter.name,
             "description": parameter.description,

@@ -76,7 +76,7 @@ pub async fn pause(client: &Client, output: Output, args: Pausing) -> Result<(),
 
 pub async fn resume(client: &Client, output: Output, args: Resumption) -> Result<(), Failure> {
     let resource = client.resources().resume(&args.name, &args.key).await?;
-    output.print(|| resumed_text(&resource), || json::resource(&resource))
+    output.print(|| resumed_text(&resource), || json::write(&resource))
 }
 
 pub async fn key(client: &Client, output: Output, args: KeyChange) -> Result<(), Failure> {
@@ -92,7 +92,12 @@ pub async fn key(client: &Client, output: Output, args: KeyChange) -> Result<(),
 pub fn lines(resource: &Resource) -> Vec<String> {
     let whole = resource.pause.iter().map(pause_text);
     let keys = resource.key_statuses.iter().map(|status| {
-        let state = json::key_state(status.state());
+        let state = match status.state() {
+            v1::KeyState::Active => "active",
+            v1::KeyState::Draining => "draining",
+            v1::KeyState::Disabled => "disabled",
+            v1::KeyState::Unspecified => "unknown",
+        };
         let paused = status.pause.iter().map(|pause| format!(", {}", pause_text(pause)));
         format!("key {}: {state}{}", status.key, paused.collect::<String>())
     });
@@ -100,7 +105,7 @@ pub fn lines(resource: &Resource) -> Vec<String> {
 }
 
 fn show(output: Output, resource: &Resource) -> Result<(), Failure> {
-    output.print(|| text(resource), || json::resource(resource))
+    output.print(|| text(resource), || json::write(resource))
 }
 
 fn text(resource: &Resource) -> String {

@@ -1,8 +1,7 @@
 //! The condition of a vendor as text for people: circuits, paces, refused calls and tightened limits.
 
-use tollgate_client::{
-    CircuitState, CircuitStatus, Outcome, PaceCause, PaceStatus,
-    v1::{RefusedCalls, Resource, TightenedLimit},
+use tollgate_client::v1::{
+    Circuit, CircuitState, Outcome, Pace, PaceCause, RefusedCalls, Resource, TightenedLimit,
 };
 use tollgate_presentation::text::labels;
 
@@ -17,25 +16,25 @@ pub fn lines(resource: &Resource) -> impl Iterator<Item = String> {
     let tightened = resource.tightened.iter().map(tightened_text);
     let conditions = resource.conditions.iter().flat_map(|condition| {
         let of = if condition.key.is_empty() { String::new() } else { format!("key {}: ", condition.key) };
-        let circuit = condition.circuit.map(|status| circuit_text(&status.into()));
-        let pace = condition.pace.map(|status| pace_text(&status.into()));
+        let circuit = condition.circuit.as_ref().map(circuit_text);
+        let pace = condition.pace.as_ref().map(pace_text);
         circuit.into_iter().chain(pace).map(move |text| format!("{of}{text}"))
     });
     conditions.chain(resource.refused_calls.iter().filter_map(refused_text)).chain(tightened)
 }
 
 fn refused_text(refused: &RefusedCalls) -> Option<String> {
-    let paced = || refused.pace.map(|pace| pace_text(&pace.into()));
+    let paced = || refused.pace.as_ref().map(pace_text);
     let held = refused.pause.as_ref().map(pause_text).or_else(paced)?;
     Some(format!("calls with {}: {held}", labels(refused.calls.as_ref()?)))
 }
 
-pub fn circuit_text(circuit: &CircuitStatus) -> String {
+pub fn circuit_text(circuit: &Circuit) -> String {
     let opened = opened_text(circuit);
-    match circuit.state {
+    match circuit.state() {
         CircuitState::Open => {
             let left = circuit.left.unwrap_or_default();
-            let (again, time) = (duration::human(left), ordinal(circuit.times_opened));
+            let (again, time) = (duration::wire(Some(left)), ordinal(circuit.times_opened));
             format!("circuit open: {opened}tried again in {again}, {time} time")
         }
         CircuitState::HalfOpen => format!(
@@ -72,27 +71,31 @@ fn tightened_text(limit: &TightenedLimit) -> String {
 
 /// How long ago the circuit opened, and because of which failures, as far as the server knows. If other calls succeeded between
 /// the failures, also the number of calls.
-fn opened_text(circuit: &CircuitStatus) -> String {
+fn opened_text(circuit: &Circuit) -> String {
     let Some(open_for) = circuit.open_for else { return String::new() };
-    let CircuitStatus { failures, calls, failures_in_row: in_row, .. } = circuit;
+    let Circuit { failures, calls, failures_in_row: in_row, .. } = circuit;
     let failures = match *failures > u64::from(*in_row) {
         true => format!("{failures} of {calls} calls failed, {in_row} in a row"),
         false if *in_row == 1 => "a failure".to_owned(),
         false => format!("{in_row} failures in a row"),
     };
-    let last = circuit.opened_by.map(|last| format!(" (last: {})", outcome_name(last).replace('_', " ")));
-    format!("opened {} ago after {failures}{}, ", duration::human(open_for), last.unwrap_or_default())
+    let last = Some(circuit.opened_by()).filter(|last| *last != Outcome::Unspecified);
+    let last = last.map(|last| format!(" (last: {})", outcome_name(last).replace('_', " ")));
+    format!("opened {} ago after {failures}{}, ", duration::wire(Some(open_for)), last.unwrap_or_default())
 }
 
-pub fn pace_text(pace: &PaceStatus) -> String {
+pub fn pace_text(pace: &Pace) -> String {
     let (now, full) = (per_second(pace.micros_per_second), per_second(pace.full_micros_per_second));
-    let because = match pace.cause {
+    let because = match pace.cause() {
         PaceCause::AfterPause => ", after a pause that the vendor wanted",
         PaceCause::AfterOutage => ", after an outage",
         PaceCause::Refusals => ", after refusals",
         PaceCause::Unspecified => "",
     };
-    format!("paced at {now:.1} of {full:.1} a second for {}{because}", duration::human(pace.full_in))
+    format!(
+        "paced at {now:.1} of {full:.1} a second for {}{because}",
+        duration::wire(Some(pace.full_in.unwrap_or_default()))
+    )
 }
 
 fn outcome_name(outcome: Outcome) -> String {
@@ -125,8 +128,8 @@ mod tests {
         Some(prost_types::Duration { seconds, nanos: 0 })
     }
 
-    fn open() -> v1::Circuit {
-        v1::Circuit {
+    fn open() -> Circuit {
+        Circuit {
             state: CircuitState::Open.into(),
             left: seconds(240),
             times_opened: 3,
@@ -147,24 +150,17 @@ mod tests {
                 "circuit open: opened 12m ago after 5 failures in a row (last: timeout), tried again in 4m, 3rd time",
             ),
             (
-                v1::Circuit { calls: 20, failures: 12, opened_by: Outcome::ServerError.into(), ..open() },
+                Circuit { calls: 20, failures: 12, opened_by: Outcome::ServerError.into(), ..open() },
                 "circuit open: opened 12m ago after 12 of 20 calls failed, 5 in a row (last: server error), tried \
                  again in 4m, 3rd time",
             ),
             // The window has forgotten some of them; a server that does not know.
             (
-                v1::Circuit {
-                    calls: 2,
-                    failures: 2,
-                    times_opened: 11,
-                    open_for: None,
-                    opened_by: 0,
-                    ..open()
-                },
+                Circuit { calls: 2, failures: 2, times_opened: 11, open_for: None, opened_by: 0, ..open() },
                 "circuit open: tried again in 4m, 11th time",
             ),
             (
-                v1::Circuit {
+                Circuit {
                     state: CircuitState::HalfOpen.into(),
                     probes_out: 1,
                     failures_in_row: 1,
@@ -174,14 +170,14 @@ mod tests {
                 "circuit half-open: opened 12m ago after a failure (last: timeout), 1 probes out, 0 succeeded",
             ),
         ] {
-            assert_eq!(circuit_text(&circuit.into()), text);
+            assert_eq!(circuit_text(&circuit), text);
         }
     }
 
     #[test]
     fn refused_calls_that_are_paced_have_a_line() {
         let calls = Some(v1::CallScope { subject: "jane".into(), ..Default::default() });
-        let pace = v1::Pace {
+        let pace = Pace {
             micros_per_second: 500_000,
             full_micros_per_second: 5_000_000,
             full_in: seconds(9),

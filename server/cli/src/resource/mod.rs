@@ -63,11 +63,11 @@ pub async fn run(client: &Client, output: Output, command: Command) -> Result<Ex
     match command {
         Command::Get { name } => {
             let resource = client.resources().get(&name).await?;
-            output.print(|| definition_text(&resource), || json::resource(&resource))?;
+            output.print(|| definition_text(&resource), || json::write(&resource))?;
         }
         Command::List { prefix } => {
             let resources = client.resources().list(&prefix).await?;
-            let each = || resources.iter().map(json::resource).collect::<Vec<_>>();
+            let each = || resources.iter().map(json::write).collect::<Vec<_>>();
             output.print(|| list_text(&resources), || json!({ "resources": each() }))?;
         }
         Command::Apply(args) => apply::run(client, output, args).await?,

@@ -76,7 +76,7 @@ fn vendor_lines(limits: &[LimitFigures]) -> impl Iterator<Item = String> {
         };
         let held = counter.held_for.map(duration::from_wire).filter(|held_for| !held_for.is_zero());
         let held = held.map(|left| format!("{of}: held by the vendor for {}", duration::human(left)));
-        let pace = counter.pace.map(|pace| format!("{of}: {}", condition::pace_text(&pace.into())));
+        let pace = counter.pace.map(|pace| format!("{of}: {}", condition::pace_text(&pace)));
         let others = Some(counter.used_by_others).filter(|used| *used > 0);
         let others = others.map(|used| format!("{of}: {} used by others", thousands(used)));
         held.into_iter().chain(pace).chain(others)

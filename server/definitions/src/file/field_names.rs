@@ -1,71 +1,82 @@
-//! Tells what is wrong with a resource's message in the words of the file from which it was read.
+//! Maps the fields of a message to the keys of a file, also in validation errors.
 
-use tollgate_proto::v1::{self, Anchor, Scope, Weekday};
+use prost_reflect::{FieldDescriptor, Kind};
+use tollgate_proto::v1;
 
-use super::words::{ANCHORS, SCOPES, WEEKDAYS};
-use crate::toml_reader::Place;
+use crate::{
+    reflect::{Reflect, STATUS_FIELDS, oneof, qualified_name, word},
+    toml_reader::Place,
+};
 
-/// The key of a field, such as `limit[4].amount` for `limits[4].sliding_window.amount`, and the problem. `place` is that of the
-/// resource.
+/// The key of a field. Returns `None` for a field that the server sets.
+pub fn key(field: &FieldDescriptor) -> Option<&str> {
+    let name = field.name();
+    if qualified_name(field).starts_with("Resource.")
+        && (name == "generation" || STATUS_FIELDS.contains(&name))
+    {
+        return None;
+    }
+    // Each `[[resource.limit]]` is one of `limits`.
+    let is_list_of_tables = field.is_list() && matches!(field.kind(), Kind::Message(_));
+    Some(name.strip_suffix('s').filter(|_| is_list_of_tables).unwrap_or(name))
+}
+
+/// Translates a validation error to a key and a problem in the file's terms: `limits[4].sliding_window.amount` becomes
+/// `limit[4].amount`. `place` is the resource's table.
 pub fn in_file(
     place: &Place<'_, '_>,
     resource: &v1::Resource,
     field: &str,
     problem: &str,
 ) -> (String, String) {
-    let problem = in_words_of_file(problem);
-    let (list, rest) = field.split_once('.').unwrap_or((field, ""));
-    let rest = keys(rest);
-    let key = |list: &str| if rest.is_empty() { list.to_owned() } else { format!("{list}.{rest}") };
-    let Some(index) = list.strip_prefix("limits[").and_then(|index| index.strip_suffix(']')?.parse().ok())
+    let (path, problem) = (keys(field), with_words(problem));
+    let (list, rest) = path.split_once('.').unwrap_or((&path, ""));
+    let Some(index) = list.strip_prefix("limit[").and_then(|index| index.strip_suffix(']')?.parse().ok())
     else {
-        return (key(&keys(list)), problem);
+        return (path, problem);
     };
     match stated_limit(place, resource, index) {
-        Some(stated) => (key(&format!("limit[{stated}]")), problem),
+        Some(stated) => (format!("limit[{stated}]{}", &path[list.len()..]), problem),
         None => {
             let name = resource.limits.get(index).map_or("", |limit| &limit.name);
-            (
-                "preset".to_owned(),
-                format!("{} of its limit `{name}` {problem}", if rest.is_empty() { "this" } else { &rest }),
-            )
+            let of = if rest.is_empty() { String::new() } else { format!("{rest} of ") };
+            ("preset".to_owned(), format!("{of}its limit `{name}` {problem}"))
         }
     }
 }
 
-/// The place in the file of one of the resource's limits; those that a preset gives and the file does not change have none.
+/// The index of a limit among the file's tables. Returns `None` for a preset's limit that the file does not change.
 fn stated_limit(place: &Place<'_, '_>, resource: &v1::Resource, index: usize) -> Option<usize> {
     let name = &resource.limits.get(index)?.name;
-    // A name that is there twice by mistake is there twice in both.
+    // A duplicate name occurs in the same order in the file and in the message.
     let before = resource.limits[..index].iter().filter(|limit| limit.name == *name).count();
     let stated = place.names("limit").enumerate().filter(|(_, stated)| stated == name);
     stated.map(|(index, _)| index).nth(before)
 }
 
-/// The path of a field, as keys of the file.
+/// Translates the path of a field to keys.
 fn keys(path: &str) -> String {
-    let part = |part: &str| {
+    let mut message = Some(v1::Resource::descriptor());
+    let mut keys = Vec::new();
+    for part in path.split('.') {
         let (name, index) = part.split_at(part.find('[').unwrap_or(part.len()));
-        let key = match name {
-            // The parameters of a limit's kind stand beside its own.
-            "token_bucket" | "leaky_bucket" | "fixed_window" | "sliding_window" | "concurrency" => {
-                return None;
-            }
-            "limits" => "limit",
-            "budgets" => "budget",
-            "shares" => "share",
-            "operation_costs" => "operation_cost",
-            same => same,
-        };
-        Some(format!("{key}{index}"))
-    };
-    path.split('.').filter_map(part).collect::<Vec<_>>().join(".")
+        let field = message.and_then(|message| message.get_field_by_name(name));
+        message = field.as_ref().and_then(|field| field.kind().as_message().cloned());
+        // The parameters of a limit's kind have no table of their own.
+        if field.as_ref().and_then(oneof).is_none() {
+            keys.push(format!("{}{index}", field.as_ref().and_then(key).unwrap_or(name)));
+        }
+    }
+    keys.join(".")
 }
 
-fn in_words_of_file(problem: &str) -> String {
-    let scopes = SCOPES.iter().map(|(word, scope)| (Scope::as_str_name(scope), word));
-    let anchors = ANCHORS.iter().map(|(word, anchor)| (Anchor::as_str_name(anchor), word));
-    let weekdays = WEEKDAYS.iter().map(|(word, weekday)| (Weekday::as_str_name(weekday), word));
-    let names = scopes.chain(anchors).chain(weekdays);
-    names.fold(problem.to_owned(), |problem, (name, word)| problem.replace(name, &format!("`{word}`")))
+/// Replaces the names of enum values, such as `ANCHOR_WEEK`, with their words.
+fn with_words(problem: &str) -> String {
+    let mut problem = problem.to_owned();
+    for of in v1::Resource::descriptor().parent_file().enums() {
+        for value in of.values() {
+            problem = problem.replace(value.name(), &format!("`{}`", word(&of, value.name())));
+        }
+    }
+    problem
 }

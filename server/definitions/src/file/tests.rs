@@ -2,7 +2,10 @@ use tollgate_limiter::{Anchor, LimitKind, StoredResource, TimeZoneName};
 use tollgate_proto::v1;
 
 use super::*;
-use crate::message::{definition, resource};
+use crate::{
+    message::{definition, resource},
+    toml_reader::{Reader, Section, parse},
+};
 
 const EXAMPLE: &str = include_str!("../../../../deploy/resources.example.toml");
 
@@ -11,12 +14,22 @@ struct NoTemplates;
 
 impl Templates for NoTemplates {
     fn template(&self, name: &str) -> Result<Box<dyn Template + '_>, String> {
-        Err(format!("`{name}` is not known here"))
+        Err(format!("`{name}` is unknown"))
     }
 }
 
 fn read(text: &str) -> Result<Vec<v1::Resource>, FaultyFile> {
     super::read(text, &NoTemplates)
+}
+
+/// Reads the only resource of a file without validating it.
+pub fn read_unchecked(text: &str) -> v1::Resource {
+    let table = parse(text, "").unwrap();
+    let mut reader = Reader::new(text);
+    let section = reader.sections(&mut Section::root(&table), "resource").remove(0);
+    let resource = resource::resource(&mut reader, section, &NoTemplates);
+    assert_eq!(reader.into_faults(), [], "{text}");
+    resource
 }
 
 const ALL_KINDS: &str = r#"
@@ -154,7 +167,7 @@ fn each_fault_names_its_line_and_key() {
         ("cost = 8", "costs = 8", "resource[0].operation_cost[1].costs: unknown key; did you mean `cost`?"),
         ("cost = 8\n", "", "resource[0].operation_cost[1].cost: is required"),
         ("cost = 8", "cost = 0", "line 68: resource[0].operation_cost[1].cost: must be 1 to"),
-        ("slots = 25", "size = 25", "resource[0].limit[5].size: unknown key; known are `counts_after`"),
+        ("slots = 25", "size = 25", "resource[0].limit[5].size: unknown key; expected one of `counts_after`"),
         ("keys =", "kees =", "line 5: resource[0].kees: unknown key"),
         ("[[resource]]", "[[resources]]", "unknown key; did you mean `resource`?"),
         (
@@ -165,16 +178,16 @@ fn each_fault_names_its_line_and_key() {
         (
             "\"sliding_window\"",
             "\"sliding\"",
-            "resource[0].limit[4].kind: `sliding` is not known here; did you mean `sliding_window`?",
+            "resource[0].limit[4].kind: `sliding` is unknown; did you mean `sliding_window`?",
         ),
         ("kind = \"sliding_window\"\n", "", "resource[0].limit[4].kind: is required: one of token_bucket"),
-        ("\"midnight\"", "\"noon\"", "resource[0].limit[2].anchor: `noon` is not known here"),
+        ("\"midnight\"", "\"noon\"", "resource[0].limit[2].anchor: `noon` is unknown"),
         (
             "\"1s\"",
             "\"1 parsec\"",
             "line 21: resource[0].limit[0].refill_period: must be a duration such as 500ms",
         ),
-        ("\"1s\"", "1", "resource[0].limit[0].refill_period: must be a text in quotes, not integer"),
+        ("\"1s\"", "1", "resource[0].limit[0].refill_period: must be a quoted string, not integer"),
         ("amount = 190", "amount = -1", "resource[0].limit[4].amount: is negative or too large"),
         ("slots = 25", "slots = 5000000000", "resource[0].limit[5].slots: is negative or too large"),
         ("name = \"vendor/account\"\n", "", "resource[0].name: is required"),
@@ -187,13 +200,13 @@ fn each_fault_names_its_line_and_key() {
         (
             "\"friday\"",
             "\"fryday\"",
-            "budget[0].schedule.open[0].weekdays: `fryday` is not known here; did you mean `friday`?",
+            "budget[0].schedule.open[0].weekdays: `fryday` is unknown; did you mean `friday`?",
         ),
         ("known_operations =", "operations =", "line 10: resource[0].operations: unknown key"),
         (
             "\"refuse\"",
             "\"refused\"",
-            "line 11: resource[0].unknown_operations: `refused` is not known here; did you mean `refuse`?",
+            "line 11: resource[0].unknown_operations: `refused` is unknown; did you mean `refuse`?",
         ),
         ("\"batch\"", "\" \"", "line 10: resource[0].known_operations[0]: must not be empty"),
         ("reserve_percent = 40", "reserve = 40", "budget[0].share[0].reserve: unknown key"),
@@ -225,7 +238,7 @@ fn a_name_given_twice_is_refused() {
     assert!(
         faults
             .to_string()
-            .contains("resource[1].name: `vendor/account` is in this file twice; first in line 2"),
+            .contains("resource[1].name: `vendor/account` is in this file twice; first on line 2"),
         "{faults}"
     );
 }
@@ -250,9 +263,9 @@ fn what_people_type_is_named_with_its_cure() {
         (
             "slots = 25",
             "slots =\u{a0}25",
-            "line 58: here is an invisible character, a no-break space (U+00A0)",
+            "line 58: this line has an invisible character, a no-break space (U+00A0)",
         ),
-        ("slots = 25", "slots = 25\u{200b}", "here is an invisible character (U+200B)"),
+        ("slots = 25", "slots = 25\u{200b}", "this line has an invisible character (U+200B)"),
         ("slots = 25", "slots = ２5", "`２` is a full-width character; write `2`"),
         ("slots = 25", "slots = 100,000", "line 58: write 100000 or 100_000"),
         ("slots = 25", "slots = 1 000", "write 1000 or 1_000"),
@@ -267,12 +280,12 @@ fn what_people_type_is_named_with_its_cure() {
             "slots = \"25\"",
             "resource[0].limit[5].slots: must be an integer: write 25, without quotes",
         ),
-        ("slots = 25", "slots = 25,", "a line of TOML ends without a comma"),
+        ("slots = 25", "slots = 25,", "remove the comma or semicolon"),
         ("slots = 25", "slots = 25 // all", "a comment begins with `#`"),
         ("slots = 25", "slots =", "the value of `slots` is missing"),
         ("slots = 25", "slots: 25", "write `=` between a key and its value"),
-        ("slots = 25", "slots = 25\nslots = 26", "line 59: `slots` is there twice"),
-        ("[[resource]]", "[[resource.limit]]\n[[resource]]", "what belongs to it follows below"),
+        ("slots = 25", "slots = 25\nslots = 26", "line 59: `slots` appears twice"),
+        ("[[resource]]", "[[resource.limit]]\n[[resource]]", "put its tables below it"),
         (
             "kind = \"concurrency\"",
             "kind = concurrency",
@@ -284,9 +297,9 @@ fn what_people_type_is_named_with_its_cure() {
             "knd = \"concurrency\"",
             "limit[5].knd: unknown key; did you mean `kind`?",
         ),
-        ("[\"first\", \"second\"]", "[first, second]", "quotes are missing: each text of a list has its own"),
+        ("[\"first\", \"second\"]", "[first, second]", "quotes are missing: quote each string in a list"),
         ("description = \"", "description = \"C:\\Users", "write `\\\\` for a backslash"),
-        ("shadow = true", "shadow = True", "write `true`, in small letters"),
+        ("shadow = true", "shadow = True", "write `true`, in lower case"),
         ("shadow = true", "shadow = yes", "write `true`"),
         (
             "[[resource]]",
@@ -301,7 +314,7 @@ fn what_people_type_is_named_with_its_cure() {
         (
             "[resource.budget.schedule]",
             "[[resource.budget.schedule]]",
-            "is there once: write [resource.budget.schedule]",
+            "is a single table: write [resource.budget.schedule]",
         ),
         (
             "name = \"vendor/account\"",
@@ -352,7 +365,7 @@ fn files_of_another_format_are_recognised() {
         ("[\n  { \"name\": \"a/b\" }\n]", "JSON"),
         ("<!DOCTYPE html>\n<html lang=\"en\">", "HTML"),
         ("```toml\n[[resource]]\n```", "a block of Markdown"),
-        ("{\\rtf1\\ansi [[resource]]", "a file of a word processor"),
+        ("{\\rtf1\\ansi [[resource]]", "a word processor document"),
     ] {
         let error = read(text).unwrap_err().to_string();
         let expected = format!("this is {format}");

@@ -1,181 +1,120 @@
-//! Writes resources as TOML.
+//! Writes resources as TOML. Every field that is set appears, in the order of the field numbers. The exceptions are in this file.
 
-use std::{fmt::Write, time};
+use std::time::Duration;
 
-use prost_types::Duration;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value};
 use tollgate_limiter::{FeedbackRules, Queueing};
-use tollgate_proto::v1::{self, limit::Kind as Parameters};
+use tollgate_proto::v1::{self, Anchor, Scope, UnknownOperations, limit};
 
-use super::{
-    budget, known_operations, vendor,
-    words::{ANCHORS, SCOPES, WEEKDAYS},
-};
+use super::field_names::key;
 use crate::{
     duration::format,
     message::{SCOPE_VALUES, duration, feedback_rules_to_wire, waiters_per_consumer},
+    reflect::{Reflect, is_duration, oneof, word_of},
 };
 
-/// Writes resources so that reading them gives the same definitions. The generation is left out: it belongs to the
-/// cluster that counts it.
+/// Writes resources so that reading them gives the same definitions. Leaves out what the server sets, such as the generation.
 pub fn write(resources: &[v1::Resource]) -> String {
-    let texts: Vec<String> = resources.iter().map(resource).collect();
-    texts.join("\n")
+    let mut tables = Vec::new();
+    for resource in resources {
+        table(&mut tables, "resource", true, &without_defaults(resource.clone()).to_dynamic());
+    }
+    tables.join("\n")
 }
 
-/// The lines of a table.
-pub(super) struct Lines(String);
-
-impl Lines {
-    pub(super) fn table(header: &str) -> Lines {
-        Lines(format!("{header}\n"))
-    }
-
-    pub(super) fn value(&mut self, key: &str, value: impl Into<toml::Value>) {
-        // Writing to a text cannot fail.
-        let _ = writeln!(self.0, "{key} = {}", value.into());
-    }
-
-    pub(super) fn text(&mut self, key: &str, text: &str) {
-        if !text.is_empty() {
-            self.value(key, text);
-        }
-    }
-
-    pub(super) fn texts(&mut self, key: &str, texts: &[String]) {
-        if !texts.is_empty() {
-            self.value(key, texts.to_vec());
-        }
-    }
-
-    pub(super) fn number(&mut self, key: &str, number: u64) {
-        if number != 0 {
-            let _ = writeln!(self.0, "{key} = {number}");
-        }
-    }
-
-    /// Writes a number if it is present, even if it is 0.
-    pub(super) fn figure(&mut self, key: &str, number: Option<u32>) {
-        if let Some(number) = number {
-            self.value(key, i64::from(number));
-        }
-    }
-
-    pub(super) fn into_text(self) -> String {
-        self.0
-    }
-
-    pub(super) fn span(&mut self, key: &str, duration: Option<Duration>) {
-        if let Some(duration) = duration.and_then(|duration| time::Duration::try_from(duration).ok()) {
-            self.value(key, format(duration));
-        }
+/// The keys that come first in the table of a message.
+fn leading_keys(message: &str) -> &'static [&'static str] {
+    match message {
+        "Resource" => &["name", "description"],
+        "Limit" => &["name", "renamed_from", "kind"],
+        "FixedWindow" => &["amount", "period", "anchor", "month_day", "weekday"],
+        "FeedbackRules" => &["vendor"],
+        _ => &[],
     }
 }
 
-fn resource(resource: &v1::Resource) -> String {
-    let mut lines = Lines::table("[[resource]]");
-    lines.text("name", &resource.name);
-    lines.text("description", &resource.description);
-    lines.texts("keys", &resource.keys);
-    lines.span("dispatch_tolerance", resource.dispatch_tolerance);
-    lines.span("settle_within", resource.settle_within);
-    queueing(&mut lines, resource);
-    known_operations::write(&mut lines, resource);
-    let default = feedback_rules_to_wire(&FeedbackRules::default());
-    let feedback = resource.feedback.as_ref().filter(|rules| **rules != default);
-    let tables = resource.limits.iter().map(limit).chain(resource.budgets.iter().map(budget::write));
-    let tables = tables
-        .chain(resource.circuit_breaker.as_ref().map(vendor::write_circuit_breaker))
-        .chain(feedback.map(vendor::write_feedback))
-        .chain(resource.operation_costs.iter().map(operation_cost));
-    lines.0 + "\n" + &tables.collect::<Vec<_>>().join("\n")
+/// Clears the fields that a file shows only when they differ from their defaults.
+fn without_defaults(mut resource: v1::Resource) -> v1::Resource {
+    let queueing = Queueing::default();
+    let has_operations = !resource.known_operations.is_empty();
+    let unknown = if has_operations { UnknownOperations::Report } else { UnknownOperations::Accept };
+    clear(&mut resource.max_waiters_per_consumer, waiters_per_consumer(resource.max_waiters));
+    clear(&mut resource.max_waiters, queueing.max_waiters);
+    clear(&mut resource.ageing, Some(duration(queueing.ageing)));
+    clear(&mut resource.unknown_operations, unknown.into());
+    clear(&mut resource.feedback, Some(feedback_rules_to_wire(&FeedbackRules::default())));
+    if let Some(breaker) = &mut resource.circuit_breaker {
+        clear(&mut breaker.scope, Scope::Resource.into());
+    }
+    for limit in &mut resource.limits {
+        if limit.scope() == Scope::Resource {
+            limit.set_scope(Scope::Unspecified);
+            clear(&mut limit.max_scope_values, SCOPE_VALUES);
+        }
+        if let Some(limit::Kind::FixedWindow(window)) = &mut limit.kind
+            && matches!(window.anchor(), Anchor::Month | Anchor::Week)
+        {
+            window.period = None;
+        }
+    }
+    for budget in &mut resource.budgets {
+        clear(&mut budget.weight, 1);
+        budget.shares.iter_mut().for_each(|share| clear(&mut share.ceiling_percent, Some(100)));
+    }
+    resource
 }
 
-/// Writes the settings of the queue that differ from the defaults.
-fn queueing(lines: &mut Lines, resource: &v1::Resource) {
-    let default = Queueing::default();
-    if resource.max_waiters != default.max_waiters {
-        lines.number("max_waiters", resource.max_waiters.into());
-    }
-    if resource.max_waiters_per_consumer != waiters_per_consumer(resource.max_waiters) {
-        lines.number("max_waiters_per_consumer", resource.max_waiters_per_consumer.into());
-    }
-    if resource.ageing != Some(duration(default.ageing)) {
-        lines.span("ageing", resource.ageing);
+fn clear<T: Default + PartialEq>(field: &mut T, default: T) {
+    if *field == default {
+        *field = T::default();
     }
 }
 
-fn operation_cost(known: &v1::OperationCost) -> String {
-    let mut lines = Lines::table("[[resource.operation_cost]]");
-    lines.text("operation", &known.operation);
-    lines.number("cost", known.cost);
-    lines.0
+/// Appends the table of a message, followed by the tables of the messages in it.
+fn table(tables: &mut Vec<String>, path: &str, is_in_list: bool, message: &DynamicMessage) {
+    let header = if is_in_list { format!("[[{path}]]") } else { format!("[{path}]") };
+    tables.push(format!("{header}\n{}", lines(message)));
+    for (field, value) in message.fields().filter(|(field, _)| oneof(field).is_none() && !is_duration(field))
+    {
+        let Some(key) = key(&field) else { continue };
+        for inner in
+            value.as_list().unwrap_or(std::slice::from_ref(value)).iter().filter_map(Value::as_message)
+        {
+            table(tables, &format!("{path}.{key}"), field.is_list(), inner);
+        }
+    }
 }
 
-fn limit(limit: &v1::Limit) -> String {
-    let mut lines = Lines::table("[[resource.limit]]");
-    lines.text("name", &limit.name);
-    lines.text("renamed_from", &limit.renamed_from);
-    if let Some(kind) = &limit.kind {
-        parameters(&mut lines, kind);
-    }
-    lines.texts("operations", &limit.operations);
-    lines.text("dimension", &limit.dimension);
-    let scoped = limit.scope() != v1::Scope::Resource;
-    if let Some((word, _)) = SCOPES.iter().find(|(_, scope)| scoped && *scope == limit.scope()) {
-        lines.text("scope", word);
-    }
-    if scoped || limit.max_scope_values != SCOPE_VALUES {
-        lines.number("max_scope_values", limit.max_scope_values.into());
-    }
-    if limit.shadow {
-        lines.value("shadow", true);
-    }
-    lines.0
+/// The `key = value` lines of a message.
+fn lines(message: &DynamicMessage) -> String {
+    let line = |(field, value): (FieldDescriptor, &Value)| match (oneof(&field), value) {
+        (Some(oneof), Value::Message(inner)) => {
+            Some((oneof.name().to_owned(), format!("\"{}\"\n{}", field.name(), lines(inner))))
+        }
+        _ => Some((key(&field)?.to_owned(), literal(&field, value)? + "\n")),
+    };
+    let mut lines: Vec<_> = message.fields().filter_map(line).collect();
+    let leading = leading_keys(message.descriptor().name());
+    lines.sort_by_key(|(key, _)| leading.iter().position(|first| first == key).unwrap_or(leading.len()));
+    lines.into_iter().map(|(key, value)| key + " = " + &value).collect()
 }
 
-fn parameters(lines: &mut Lines, kind: &Parameters) {
-    match kind {
-        Parameters::TokenBucket(bucket) => {
-            lines.text("kind", "token_bucket");
-            lines.number("capacity", bucket.capacity);
-            lines.number("refill_amount", bucket.refill_amount);
-            lines.span("refill_period", bucket.refill_period);
+/// A value in TOML syntax. Returns `None` for a value that needs a table, and for one that a file cannot express.
+fn literal(field: &FieldDescriptor, value: &Value) -> Option<String> {
+    let quoted = |text: &str| toml::Value::from(text).to_string();
+    match (value, field.kind()) {
+        (Value::String(text), _) => Some(quoted(text)),
+        (Value::Bool(is), _) => Some(is.to_string()),
+        (Value::U32(number), _) => Some(number.to_string()),
+        (Value::U64(number), _) => Some(number.to_string()),
+        (Value::EnumNumber(number), Kind::Enum(of)) => Some(quoted(&word_of(&of, *number)?)),
+        (Value::Message(span), _) if is_duration(field) => {
+            Some(quoted(&format(Duration::try_from(prost_types::Duration::from_dynamic(span)).ok()?)))
         }
-        Parameters::LeakyBucket(bucket) => {
-            lines.text("kind", "leaky_bucket");
-            lines.number("amount", bucket.amount);
-            lines.span("period", bucket.period);
+        (Value::List(items), _) => {
+            let items: Vec<_> = items.iter().filter_map(|item| literal(field, item)).collect();
+            (!items.is_empty()).then(|| format!("[{}]", items.join(", ")))
         }
-        Parameters::FixedWindow(window) => {
-            lines.text("kind", "fixed_window");
-            lines.number("amount", window.amount);
-            if !matches!(window.anchor(), v1::Anchor::Month | v1::Anchor::Week) {
-                lines.span("period", window.period);
-            }
-            if let Some((word, _)) = ANCHORS.iter().find(|(_, anchor)| *anchor == window.anchor()) {
-                lines.text("anchor", word);
-            }
-            lines.number("month_day", window.month_day.into());
-            if let Some((word, _)) = WEEKDAYS.iter().find(|(_, weekday)| *weekday == window.weekday()) {
-                lines.text("weekday", word);
-            }
-            lines.text("time_zone", &window.time_zone);
-            lines.span("max_clock_skew", window.max_clock_skew);
-        }
-        Parameters::SlidingWindow(window) => {
-            lines.text("kind", "sliding_window");
-            lines.number("amount", window.amount);
-            lines.span("period", window.period);
-            lines.number("resolution", window.resolution.into());
-        }
-        Parameters::Concurrency(slots) => {
-            lines.text("kind", "concurrency");
-            lines.number("slots", slots.slots.into());
-            lines.span("lease_default", slots.lease_default);
-            lines.span("lease_max", slots.lease_max);
-            lines.span("grace", slots.grace);
-            lines.span("counts_after", slots.counts_after);
-            lines.span("quarantine", slots.quarantine);
-        }
+        _ => None,
     }
 }

@@ -111,7 +111,9 @@ fn span_of(duration: Duration) -> Result<Nanos, &'static str> {
     let signs_differ =
         (duration.seconds < 0 && duration.nanos > 0) || (duration.seconds > 0 && duration.nanos < 0);
     if duration.nanos.unsigned_abs() >= 1_000_000_000 || signs_differ {
-        return Err("is not a valid duration: nanos must be below one second, and of the sign of seconds");
+        return Err(
+            "is not a valid duration: nanos must be below one second and have the same sign as seconds",
+        );
     }
     let duration = time::Duration::try_from(duration).map_err(|_| "must not be negative")?;
     u64::try_from(duration.as_nanos()).map(Nanos).map_err(|_| "is longer than 584 years")

@@ -19,7 +19,7 @@ use syntax::{number_with_separators, without_separators};
 pub use self::{fault::Fault, place::Place, syntax::parse};
 pub use crate::nearest::unknown;
 
-/// A parsed file, and what was found wrong in it so far.
+/// Reads the values of a parsed file, and collects its faults.
 pub struct Reader<'i> {
     text: &'i str,
     lines: LineEnds,
@@ -35,18 +35,18 @@ pub struct Section<'t, 'i> {
 }
 
 impl<'i> Reader<'i> {
-    /// Nothing wrong so far.
+    /// A reader without faults.
     pub fn new(text: &'i str) -> Reader<'i> {
         Reader { text, lines: LineEnds::of(text), faults: Vec::new() }
     }
 
-    /// All that was found wrong, by line.
+    /// All faults, ordered by line.
     pub fn into_faults(mut self) -> Vec<Fault> {
         self.faults.sort_by_key(|fault| fault.line);
         self.faults
     }
 
-    /// Whether nothing is wrong so far.
+    /// Whether there are no faults so far.
     pub fn is_faultless(&self) -> bool {
         self.faults.is_empty()
     }
@@ -57,7 +57,7 @@ impl<'i> Reader<'i> {
         if value.get_ref().as_array().is_some_and(|items| items.iter().all(|item| item.get_ref().is_table()))
         {
             let header = header(&of.path_of(key));
-            self.reject(of, key, format_args!("is there once: write [{header}], with single brackets"));
+            self.reject(of, key, format_args!("is a single table: write [{header}], with single brackets"));
             return None;
         }
         self.table(value, of.path_of(key))
@@ -79,14 +79,14 @@ impl<'i> Reader<'i> {
         items.into_iter().filter_map(|(path, value)| self.table(value, path)).collect()
     }
 
-    /// Anything that reads from a text, such as a duration or an address.
+    /// Any value that parses from a string, such as a duration or an address.
     pub fn text<T>(&mut self, of: &mut Section<'_, 'i>, key: &str) -> Option<T>
     where
         T: FromStr<Err: fmt::Display>,
     {
         let value = of.take(key)?;
         let Some(text) = value.get_ref().as_str() else {
-            self.wrong_type(of.path_of(key), value, "a text in quotes");
+            self.wrong_type(of.path_of(key), value, "a quoted string");
             return None;
         };
         text.parse().map_err(|error| self.fault(of.path_of(key), value.span().start, error)).ok()
@@ -120,24 +120,29 @@ impl<'i> Reader<'i> {
         boolean
     }
 
-    /// A list of texts.
+    /// A list of strings.
     pub fn texts(&mut self, of: &mut Section<'_, 'i>, key: &str) -> Option<Vec<String>> {
         let mut texts = Vec::new();
         for (path, value) in self.array(of, key)? {
             match value.get_ref().as_str() {
                 Some(text) => texts.push(text.to_owned()),
-                None => self.wrong_type(path, value, "a text in quotes"),
+                None => self.wrong_type(path, value, "a quoted string"),
             }
         }
         Some(texts)
     }
 
     /// One of a few words; returns its meaning.
-    pub fn word<T: Copy>(&mut self, of: &mut Section<'_, 'i>, key: &str, words: &[(&str, T)]) -> Option<T> {
+    pub fn word<T: Copy>(
+        &mut self,
+        of: &mut Section<'_, 'i>,
+        key: &str,
+        words: &[(impl AsRef<str>, T)],
+    ) -> Option<T> {
         let text: String = self.text(of, key)?;
-        let meaning = words.iter().find(|(word, _)| *word == text).map(|(_, meaning)| *meaning);
+        let meaning = words.iter().find(|(word, _)| word.as_ref() == text).map(|(_, meaning)| *meaning);
         if meaning.is_none() {
-            let hint = unknown(&text, words.iter().map(|(word, _)| *word));
+            let hint = unknown(&text, words.iter().map(|(word, _)| word.as_ref()));
             self.reject(of, key, hint);
         }
         meaning
@@ -149,7 +154,7 @@ impl<'i> Reader<'i> {
         self.fault(of.path_of(key), offset, problem);
     }
 
-    /// Refuses the keys that were not read: they are unknown.
+    /// Reports the keys that were not read as unknown.
     pub fn finish(&mut self, section: Section<'_, 'i>) {
         let known: Vec<&str> = section.asked.iter().map(String::as_str).collect();
         for key in section.unread() {
@@ -157,7 +162,7 @@ impl<'i> Reader<'i> {
         }
     }
 
-    /// Refuses the keys that were probably meant as this one, which is missing: what else is unknown depends on its value.
+    /// Reports only misspellings of the `missing` key, because its value determines which other keys are allowed.
     pub fn finish_without(&mut self, section: Section<'_, 'i>, missing: &str) {
         for key in section.unread().filter(|key| nearest(key.get_ref(), [missing].into_iter()).is_some()) {
             self.unknown_key(&section, key, &[missing]);
@@ -167,7 +172,7 @@ impl<'i> Reader<'i> {
     fn unknown_key(&mut self, section: &Section<'_, 'i>, key: &Spanned<DeString<'i>>, known: &[&str]) {
         let name: &str = key.get_ref();
         if let Some(near) = nearest(name, known.iter().copied()).filter(|near| !section.has(near)) {
-            // That the key is missing is no second fault.
+            // Do not also report the intended key as missing.
             let missing = section.path_of(near);
             self.faults.retain(|fault| fault.key != missing);
         }
@@ -224,12 +229,17 @@ impl<'t, 'i> Section<'t, 'i> {
         self.table.contains_key(key)
     }
 
+    /// Whether a key has been read.
+    pub fn was_read(&self, key: &str) -> bool {
+        self.asked.contains(key)
+    }
+
     /// The text under a key, if it is one.
     pub fn stated(&self, key: &str) -> Option<&'t str> {
         self.table.get(key)?.get_ref().as_str()
     }
 
-    /// Takes a key as read whose value the caller has looked at, and that has no value of its own.
+    /// Marks a key as read. The caller has handled its value.
     pub fn skip<T>(&mut self, key: &str) -> Option<T> {
         self.asked.insert(key.to_owned());
         None
@@ -268,7 +278,7 @@ fn header(path: &str) -> String {
     parts.collect::<Vec<_>>().join(".")
 }
 
-/// How to write what is no integer, but was meant as one.
+/// A hint for a value that was meant as an integer.
 fn meant_number(value: &DeValue<'_>) -> Option<String> {
     if let Some(float) = value.as_float() {
         return without_separators(float.as_str()).map(|number| number_with_separators(&number));

@@ -1,4 +1,4 @@
-//! Says in plain words why a text is not TOML: what people write in its place, and the cure.
+//! Explains why a text is not valid TOML, and how to fix it.
 
 use toml::{Spanned, de::DeTable};
 
@@ -9,11 +9,11 @@ use crate::invisible::has_no_width;
 ///
 /// # Errors
 ///
-/// The first fault alone: what a parser reports after it is mostly a consequence.
+/// Returns only the first fault, because later ones usually follow from it.
 pub fn parse<'i>(text: &'i str, example: &str) -> Result<Spanned<DeTable<'i>>, Fault> {
     DeTable::parse(text).map_err(|error| {
         if let Some(format) = other_format(text) {
-            let problem = format!("this is {format}, and must be TOML; {example} shows how it looks");
+            let problem = format!("this is {format}, not TOML; see {example} for an example");
             return Fault::of_text(None, problem);
         }
         let Some(span) = error.span() else { return Fault::of_text(None, error.message()) };
@@ -24,7 +24,7 @@ pub fn parse<'i>(text: &'i str, example: &str) -> Result<Spanned<DeTable<'i>>, F
     })
 }
 
-/// What the whole file is, by its first line that says something.
+/// Guesses the format of the file from its first line that is not blank or a comment.
 fn other_format(text: &str) -> Option<&'static str> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let first = lines.next()?;
@@ -34,11 +34,11 @@ fn other_format(text: &str) -> Option<&'static str> {
     let is_cell = |line: &str| line.starts_with('"') && line.contains("= \"\"") && line.ends_with("\"\"\"");
     let is_table = first.starts_with("[[") && first.ends_with([',', ';']) || text.lines().any(is_cell);
     Some(match first {
-        _ if first.starts_with("{\\rtf") => "a file of a word processor",
+        _ if first.starts_with("{\\rtf") => "a word processor document",
         _ if first.starts_with('{') || list.is_some_and(|item| item.is_empty() || item.starts_with('{')) => {
             "JSON"
         }
-        _ if is_table => "CSV, as spreadsheets save it (write it with a text editor)",
+        _ if is_table => "CSV from a spreadsheet (use a text editor)",
         _ if first.starts_with('<') => "HTML or XML",
         _ if first.starts_with("```") => "a block of Markdown (delete its lines of ```)",
         _ if first == "---" || (first.contains(':') && !has_values()) => "YAML",
@@ -46,9 +46,9 @@ fn other_format(text: &str) -> Option<&'static str> {
     })
 }
 
-/// What is wrong in a line, if it is one of the things that people write.
+/// The error for a line with a common mistake.
 fn cause(line: &str, message: &str) -> Option<String> {
-    // Before texts in quotes are left out, which `1'000'000` seems to have.
+    // Check this before quoted strings are removed: `1'000'000` seems to contain one.
     let number =
         line.split('#').next()?.split_once('=').and_then(|(_, value)| without_separators(value.trim()));
     if let Some(number) = number {
@@ -62,16 +62,16 @@ fn cause(line: &str, message: &str) -> Option<String> {
         let header = bare.trim().trim_matches(['[', ']']);
         return Some(match bare.trim() {
             line if line.starts_with("[[") => format!(
-                "[{header}] or a part of it stands above: each is [[{header}]], and what belongs to it follows below"
+                "[{header}] or one of its tables appears earlier: start each with [[{header}]], and put its tables below it"
             ),
             line if line.starts_with('[') => format!(
-                "[{header}] is there twice: put all under one; where several are allowed, each is [[{header}]]"
+                "[{header}] appears twice: merge the two tables, or, if this is a list, start each with [[{header}]]"
             ),
-            _ => format!("`{}` is there twice", bare.split('=').next()?.trim()),
+            _ => format!("`{}` appears twice", bare.split('=').next()?.trim()),
         });
     }
     if message.contains("escape") || message.contains("unicode") {
-        return Some("write `\\\\` for a backslash, or put the text in single quotes".to_owned());
+        return Some("write `\\\\` for a backslash, or put the string in single quotes".to_owned());
     }
     match bare.split_once('=') {
         Some((key, value)) => wrong_value(key.trim(), value.trim()),
@@ -97,7 +97,7 @@ fn outside_quotes(line: &str) -> String {
     bare + rest
 }
 
-/// The length of a text in quotes, with them; absent where it does not end.
+/// The length of a quoted string, with them; absent where it does not end.
 fn end_of_text(quoted: &str, quote: &str) -> Option<usize> {
     let mut is_escaped = false;
     for (at, character) in quoted.char_indices().skip(1) {
@@ -120,7 +120,9 @@ fn odd_character(character: char) -> Option<String> {
             format!("`{character}` is a typographic quote; write the straight one, `'`")
         }
         '\u{A0}' | '\u{202F}' | '\u{2007}' => {
-            format!("here is an invisible character, a no-break space (U+{code:04X}); write a common space")
+            format!(
+                "this line has an invisible character, a no-break space (U+{code:04X}); replace it with a normal space"
+            )
         }
         '\u{FF01}'..='\u{FF5E}' => {
             let common = char::from_u32(code - 0xFF01 + 0x21)?;
@@ -128,7 +130,7 @@ fn odd_character(character: char) -> Option<String> {
         }
         '\t' | ' ' => return None,
         _ if has_no_width(character) || character.is_whitespace() || character.is_control() => {
-            format!("here is an invisible character (U+{code:04X}); delete it, or write the line anew")
+            format!("this line has an invisible character (U+{code:04X}); delete it, or retype the line")
         }
         _ => return None,
     })
@@ -139,14 +141,14 @@ fn wrong_value(key: &str, value: &str) -> Option<String> {
     let is_list = first == Some('[');
     match value.to_ascii_lowercase().as_str() {
         "" => return Some(format!("the value of `{key}` is missing")),
-        "true" | "yes" | "on" => return Some("write `true`, in small letters and without quotes".to_owned()),
+        "true" | "yes" | "on" => return Some("write `true`, in lower case and without quotes".to_owned()),
         "false" | "no" | "off" => {
-            return Some("write `false`, in small letters and without quotes".to_owned());
+            return Some("write `false`, in lower case and without quotes".to_owned());
         }
         _ => {}
     }
     if value.ends_with([',', ';']) {
-        return Some("a line of TOML ends without a comma or a semicolon".to_owned());
+        return Some("remove the comma or semicolon at the end of the line".to_owned());
     }
     if value.contains("//") {
         return Some("a comment begins with `#`".to_owned());
@@ -156,11 +158,10 @@ fn wrong_value(key: &str, value: &str) -> Option<String> {
         return Some(format!("quotes are missing: write `{key} = \"{value}\"`"));
     }
     let has_words = is_list && !value.contains('=') && value.contains(char::is_alphabetic);
-    has_words
-        .then(|| "quotes are missing: each text of a list has its own, as in [\"one\", \"two\"]".to_owned())
+    has_words.then(|| "quotes are missing: quote each string in a list, as in [\"one\", \"two\"]".to_owned())
 }
 
-/// The cure for `100,000`.
+/// The hint for `100,000`.
 pub(super) fn number_with_separators(number: &str) -> String {
     let mut apart = String::new();
     for (at, digit) in number.chars().enumerate() {

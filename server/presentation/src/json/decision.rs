@@ -2,11 +2,8 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
-use tollgate_client::{BudgetCause, Denial, DenialReason, Pause};
-use tollgate_definitions::json::{
-    call_scope, circuit as circuit_json, pace as pace_json, seconds, wire_seconds,
-};
-use tollgate_proto::v1::{GrantedPermit, SharedResult};
+use tollgate_definitions::json::{wire_seconds, write};
+use tollgate_proto::v1::{BudgetCause, DenialReason, DeniedPermit, GrantedPermit, SharedResult};
 
 /// A permit.
 pub fn granted(permit: &GrantedPermit) -> Value {
@@ -34,7 +31,7 @@ pub fn granted(permit: &GrantedPermit) -> Value {
     })
 }
 
-/// The result of a call that another made. One that is no text is in base64 alone.
+/// The result of another client's call. A result that is not UTF-8 appears only in base64.
 pub fn shared_result(shared: &SharedResult) -> Value {
     json!({
         "decision": "result",
@@ -45,63 +42,50 @@ pub fn shared_result(shared: &SharedResult) -> Value {
     })
 }
 
-/// A denial.
-pub fn denied(denial: &Denial) -> Value {
-    let exhausted = denial.exhausted.iter().map(|limit| {
+/// A denial. Details that do not belong to its reason are null.
+pub fn denied(denied: &DeniedPermit) -> Value {
+    use DenialReason::{BudgetExhausted, CircuitOpen, Paced, Paused, Unspecified};
+
+    let exhausted = denied.exhausted.iter().map(|limit| {
         json!({
             "limit": limit.limit, "scope_value": limit.scope_value, "amount": limit.amount,
             "available": limit.available, "requested": limit.requested,
-            "retry_after_seconds": limit.retry_after.map(seconds),
-            "budget_cause": limit.budget_cause.map(budget_cause),
+            "retry_after_seconds": wire_seconds(limit.retry_after),
+            "budget_cause": budget_cause(limit.budget_cause()),
         })
     });
-    let (reason, pause, budget) = match &denial.reason {
-        DenialReason::LimitExhausted => ("limit_exhausted", None, None),
-        DenialReason::Paused(pause) => ("paused", Some(pause), None),
-        DenialReason::KeyUnavailable => ("key_unavailable", None, None),
-        DenialReason::BudgetExhausted { budget, .. } => {
-            ("budget_exhausted", None, Some(budget).filter(|budget| !budget.is_empty()))
-        }
-        DenialReason::OthersWait => ("others_wait", None, None),
-        DenialReason::CallUnderWay => ("call_under_way", None, None),
-        DenialReason::CircuitOpen { .. } => ("circuit_open", None, None),
-        DenialReason::Paced { .. } => ("paced", None, None),
-        _ => ("other", None, None),
+    let reason = denied.reason();
+    let word = match reason {
+        Unspecified => "other".to_owned(),
+        _ => reason.as_str_name().trim_start_matches("DENIAL_REASON_").to_lowercase(),
     };
-    let (key, circuit, pace) = match &denial.reason {
-        DenialReason::CircuitOpen { key, circuit, .. } => {
-            (Some(key), Some(circuit_json(&circuit.into())), None)
-        }
-        DenialReason::Paced { key, pace, .. } => (Some(key), None, Some(pace_json(&pace.into()))),
-        _ => (None, None, None),
+    let pause = || {
+        let pause = denied.pause.clone().unwrap_or_default();
+        json!({ "key": denied.paused_key, "left_seconds": wire_seconds(pause.left), "reason": pause.reason })
     };
     json!({
         "decision": "denied",
-        "resource": denial.resource,
-        "waited_seconds": seconds(denial.waited),
-        "reason": reason,
-        "limit": denial.limit,
-        "pause": pause.map(pause_json),
-        "key": key,
-        "calls": denial.calls().map(call_scope),
-        "circuit": circuit,
-        "pace": pace,
-        "budget": budget,
-        "retry_after_seconds": denial.retry_after.map(seconds),
+        "resource": denied.resource,
+        "waited_seconds": wire_seconds(Some(denied.waited.unwrap_or_default())),
+        "reason": word,
+        "limit": denied.limit,
+        "pause": (reason == Paused).then(pause),
+        "key": matches!(reason, CircuitOpen | Paced).then_some(&denied.paused_key),
+        "calls": denied.calls.as_deref().filter(|_| matches!(reason, Paused | Paced)).map(write),
+        "circuit": (reason == CircuitOpen).then(|| write(&*denied.circuit.clone().unwrap_or_default())),
+        "pace": (reason == Paced).then(|| write(&*denied.pace.clone().unwrap_or_default())),
+        "budget": (reason == BudgetExhausted && !denied.budget.is_empty()).then_some(&denied.budget),
+        "retry_after_seconds": wire_seconds(denied.retry_after),
         "exhausted": exhausted.collect::<Vec<_>>(),
     })
 }
 
-fn pause_json(pause: &Pause) -> Value {
-    json!({ "key": pause.key, "left_seconds": pause.left.map(seconds), "reason": pause.reason })
-}
-
-/// The word for how a budget stands in the way.
-pub fn budget_cause(cause: BudgetCause) -> &'static str {
+/// The word for the way in which a budget blocks a request, if one does.
+pub fn budget_cause(cause: BudgetCause) -> Option<&'static str> {
     match cause {
-        BudgetCause::Ceiling => "ceiling",
-        BudgetCause::Reserve => "reserve",
-        BudgetCause::Schedule => "schedule",
-        _ => "other",
+        BudgetCause::Unspecified => None,
+        BudgetCause::Ceiling => Some("ceiling"),
+        BudgetCause::Reserve => Some("reserve"),
+        BudgetCause::Schedule => Some("schedule"),
     }
 }

@@ -3,8 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tollgate_definitions::json::{call_scope, wire_seconds};
-use tollgate_proto::v1::{BudgetCause, EstimateWorkRequest, EstimateWorkResponse, StepEstimate, WorkStep};
+use tollgate_definitions::json::{wire_seconds, write};
+use tollgate_proto::v1::{EstimateWorkRequest, EstimateWorkResponse, StepEstimate, WorkStep};
+
+use super::budget_cause;
 
 /// The estimate for a request.
 pub fn plan(request: &EstimateWorkRequest, plan: &EstimateWorkResponse) -> Value {
@@ -27,20 +29,14 @@ pub fn done_at(plan: &EstimateWorkResponse) -> Option<String> {
 }
 
 fn step_json(step: &WorkStep, estimate: &StepEstimate) -> Value {
-    let budget_cause = match estimate.budget_cause() {
-        BudgetCause::Unspecified => None,
-        BudgetCause::Ceiling => Some("ceiling"),
-        BudgetCause::Reserve => Some("reserve"),
-        BudgetCause::Schedule => Some("schedule"),
-    };
     json!({
         "resource": step.resource,
         "operation": step.operation,
         "calls": estimate.calls,
         "duration_seconds": wire_seconds(estimate.duration),
         "limit": estimate.limit,
-        "budget_cause": budget_cause,
-        "refused": estimate.refused.as_ref().map(call_scope),
+        "budget_cause": budget_cause(estimate.budget_cause()),
+        "refused": estimate.refused.as_ref().map(write),
         "impossible": Some(&estimate.impossible).filter(|why| !why.is_empty()),
         "first_call_after_seconds": wire_seconds(estimate.first_call_after),
         "waiting_ahead": estimate.waiting_ahead,

@@ -4,10 +4,11 @@ use bytes::Bytes;
 use http::{HeaderMap, header::CONTENT_TYPE};
 use prost::Message;
 use prost_reflect::MessageDescriptor;
+use tollgate_definitions::json;
 use tonic::Status;
 
 use crate::{
-    http::{message, plain::body, transcode},
+    http::{plain::body, transcode},
     status::Failure,
 };
 
@@ -44,7 +45,7 @@ impl Codec {
                     return Ok(protobuf.into());
                 }
                 let json = body::json(&message).map_err(Failure::into_status)?;
-                let read = message::read(of, &json, message::Bytes::Base64);
+                let read = json::read(of, &json, json::Bytes::Base64);
                 Ok(read.map_err(|invalid| Failure::from(invalid).into_status())?.encode_to_vec().into())
             }
         }

@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use axum::{extract::State, response::Response};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
-use tollgate_definitions::json as definition;
+use tollgate_definitions::{json as definition, reflect::STATUS_FIELDS};
 use tollgate_presentation::{json as shown, overview::Row, why::explain};
 use tollgate_proto::v1;
 use tollgate_vendors::preset::Presets;
@@ -49,8 +49,7 @@ const ROUTES: [Route; 15] = [
         answers: || {
             let granted = answers("GrantedPermit", shown::granted);
             let result = answers("SharedResult", shown::shared_result);
-            let denied =
-                answers("DeniedPermit", |denied: &v1::DeniedPermit| shown::denied(&denied.clone().into()));
+            let denied = answers("DeniedPermit", shown::denied);
             vec![(200, json!({ "anyOf": [granted, result] })), (429, json!({ "anyOf": [denied, error()] }))]
         },
     },
@@ -110,7 +109,7 @@ const ROUTES: [Route; 15] = [
         calls: "ResourceService/GetResource",
         id: "GetResource",
         addressed: &["name"],
-        answers: || vec![(200, answers("Resource", definition::resource))],
+        answers: || vec![(200, answers("Resource", definition::write::<v1::Resource>))],
     },
     Route {
         path: "/v1/resources/{name}",
@@ -119,7 +118,7 @@ const ROUTES: [Route; 15] = [
         id: "UpdateResource",
         addressed: &["name"],
         answers: || {
-            let stored = answers("Resource", definition::resource);
+            let stored = answers("Resource", definition::write::<v1::Resource>);
             vec![(200, stored.clone()), (201, stored)]
         },
     },
@@ -232,7 +231,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     if route.method == "put" {
         let schema = &mut operation["requestBody"]["content"]["application/json"]["schema"]["properties"];
         // They are not read, so they can be anything.
-        plain::ADDED
+        STATUS_FIELDS
             .iter()
             .for_each(|added| schema[added] = json!({ "description": "Ignored: the server adds it." }));
     }

@@ -2,16 +2,14 @@
 
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 use serde_json::{Map, Value, json};
+use tollgate_definitions::reflect::{is_duration, word};
 
 use super::{
     lenient,
     manual::{Bounds, bounds, comment, description},
     rules,
 };
-use crate::http::{
-    descriptors::method,
-    message::{is_duration, word},
-};
+use crate::http::descriptors::method;
 
 /// The longest time that nodes count, in seconds: 64 bits of nanoseconds.
 const TIME_MAX: f64 = 18_446_744_073.0;

@@ -2,10 +2,10 @@
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 use serde_json::{Value, json};
+use tollgate_definitions::reflect::is_duration;
 use tollgate_limiter::{LimitName, ResourceName};
 
 use super::manual::description;
-use crate::http::message::is_duration;
 
 /// Parts of lower-case letters, digits and some signs, divided by slashes.
 const RESOURCE: &str = "^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$";

@@ -22,7 +22,7 @@ pub use self::{
     error::Error,
     overview::shown as overview_shown,
     permits::{released, renewed, understood},
-    resources::{ADDED, listed},
+    resources::listed,
 };
 use super::{SharedState, openapi};
 

@@ -15,21 +15,19 @@ use tonic::Status;
 
 use super::{PlainResult, json as respond, request::PlainRequest};
 
-/// When to ask again where only an operator can change the answer.
+/// The `Retry-After` of a denial that only an operator can lift.
 const NOW_AND_THEN: Duration = Duration::from_secs(60);
 
-/// Grants, or denies with 429: tools that only know HTTP try again after errors alone.
+/// Grants a permit, or denies it with 429, because plain HTTP tools retry only after an error status.
 pub async fn acquire(asked: PlainRequest) -> PlainResult {
     let answer: AcquirePermitResponse = asked.call("PermitService/AcquirePermit").await?;
     match answer.decision {
         Some(Decision::Granted(granted)) => Ok(respond(StatusCode::OK, &shown::granted(&granted))),
         Some(Decision::Result(result)) => Ok(respond(StatusCode::OK, &shown::shared_result(&result))),
         Some(Decision::Denied(denied)) => {
-            let denial = denied.into();
-            let mut response = respond(StatusCode::TOO_MANY_REQUESTS, &shown::denied(&denial));
-            response
-                .headers_mut()
-                .insert(RETRY_AFTER, retry_after(denial.retry_after.unwrap_or(NOW_AND_THEN)));
+            let wait = denied.retry_after.map_or(NOW_AND_THEN, |wait| wait.try_into().unwrap_or_default());
+            let mut response = respond(StatusCode::TOO_MANY_REQUESTS, &shown::denied(&denied));
+            response.headers_mut().insert(RETRY_AFTER, retry_after(wait));
             Ok(response)
         }
         None => Err(Status::internal("there is no decision").into()),
@@ -69,7 +67,7 @@ pub fn released(id: &str, answer: &ReleasePermitResponse) -> Value {
     })
 }
 
-/// Tells what a vendor answered.
+/// Reports a vendor's response.
 pub async fn report(asked: PlainRequest) -> PlainResult {
     let answer = asked.call("PermitService/ReportFeedback").await?;
     Ok(respond(StatusCode::OK, &understood(&answer)))
@@ -84,7 +82,7 @@ pub fn understood(understood: &ReportFeedbackResponse) -> Value {
     })
 }
 
-/// Tells what became of work.
+/// Reports the outcome of work.
 pub async fn report_work(asked: PlainRequest) -> PlainResult {
     let ReportWorkResponse {} = asked.call("PermitService/ReportWork").await?;
     Ok(respond(StatusCode::OK, &json!({})))

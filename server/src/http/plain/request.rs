@@ -4,21 +4,19 @@ use axum::extract::{FromRequest, Request};
 use http::{HeaderMap, header::CONTENT_TYPE, request::Parts};
 use prost::Message;
 use serde_json::{Map, Value};
-use tollgate_definitions::message::Invalid;
+use tollgate_definitions::{
+    json::{self, Bytes},
+    message::Invalid,
+};
 use tonic::Status;
 
 use super::{Error, body};
 use crate::{
-    http::{
-        SharedState,
-        descriptors::method,
-        message::{self, Bytes},
-        rpc,
-    },
+    http::{SharedState, descriptors::method, rpc},
     status::Failure,
 };
 
-/// What somebody asks for.
+/// A request to a plain route.
 pub struct PlainRequest {
     state: SharedState,
     /// The address and the headers.
@@ -45,7 +43,7 @@ impl FromRequest<SharedState> for PlainRequest {
     }
 }
 
-/// Only JSON: a browser asks first before it sends that to another site.
+/// Only JSON is accepted, because a browser sends a preflight request before it sends JSON to another site.
 fn is_json(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -53,7 +51,7 @@ fn is_json(headers: &HeaderMap) -> bool {
 }
 
 impl PlainRequest {
-    /// States a field that the address names.
+    /// Sets a field from the path of the URL.
     pub fn state(&mut self, field: &str, value: &str) -> Result<(), Error> {
         let value = Value::String(value.to_owned());
         match self.fields.insert(field.to_owned(), value.clone()) {
@@ -79,7 +77,7 @@ impl PlainRequest {
     pub fn message(&self, name: &str, request: &Value) -> Result<Vec<u8>, Error> {
         let path = path(name);
         let of = method(&path).ok_or_else(|| Status::unimplemented(path))?;
-        let message = message::read(&of.input(), request, Bytes::Text).map_err(Failure::from)?;
+        let message = json::read(&of.input(), request, Bytes::Text).map_err(Failure::from)?;
         Ok(message.encode_to_vec())
     }
 

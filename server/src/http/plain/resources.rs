@@ -3,16 +3,13 @@
 use http::{StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tollgate_definitions::json as definition;
+use tollgate_definitions::{json as definition, reflect::STATUS_FIELDS};
 use tollgate_presentation::{json as shown, why::explain};
 use tollgate_proto::v1::{ListResourcesResponse, Resource};
 
 use super::{Error, PlainResult, json as respond, request::PlainRequest};
 
 const ALL: &str = "/v1/resources/";
-
-/// What the server adds to a definition. Who sends back what was read here need not remove it.
-pub const ADDED: [&str; 4] = ["pause", "key_statuses", "tightened", "conditions"];
 
 /// A page of resources.
 pub async fn list(asked: PlainRequest) -> PlainResult {
@@ -23,7 +20,7 @@ pub async fn list(asked: PlainRequest) -> PlainResult {
 /// A page of resources as JSON.
 pub fn listed(page: &ListResourcesResponse) -> Value {
     let next = Some(&page.next_page_token).filter(|token| !token.is_empty());
-    let resources: Vec<_> = page.resources.iter().map(definition::resource).collect();
+    let resources: Vec<_> = page.resources.iter().map(definition::write).collect();
     json!({ "resources": resources, "next_page_token": next })
 }
 
@@ -42,22 +39,25 @@ pub async fn get(mut asked: PlainRequest) -> PlainResult {
     let (name, aspect) = address(&asked.head.uri);
     asked.state("name", &name)?;
     let answer = match aspect {
-        Aspect::Definition => definition::resource(&asked.call("ResourceService/GetResource").await?),
+        Aspect::Definition => {
+            definition::write::<Resource>(&asked.call("ResourceService/GetResource").await?)
+        }
         Aspect::Usage => shown::usage(&name, &asked.call("ResourceService/GetResourceUsage").await?),
         Aspect::Why => explain(&asked.call("ResourceService/GetResourceUsage").await?).json(&name),
     };
     Ok(respond(StatusCode::OK, &answer))
 }
 
-/// Creates a resource, or changes it. With a generation it is changed only if nobody else has done so since it was read.
+/// Creates or updates a resource. With a generation, the update fails if another client has changed the resource since.
 pub async fn put(mut asked: PlainRequest) -> PlainResult {
     let name = definition_at(&asked.head.uri)?;
     asked.state("name", &name)?;
-    ADDED.iter().for_each(|added| drop(asked.fields.remove(*added)));
+    // A client may send back what it read, including the status.
+    asked.fields.retain(|field, _| !STATUS_FIELDS.contains(&field.as_str()));
     let current = asked.call_with::<Resource>("ResourceService/GetResource", &json!({ "name": name })).await;
     let (status, method) = match current {
         Ok(current) => {
-            // As everywhere, what is empty counts as absent; and no resource has a generation of 0.
+            // An empty value counts as absent, and so does 0, which is never a generation.
             let absent = [json!(null), json!(""), json!(0), json!("0")];
             if asked.fields.get("generation").is_none_or(|stated| absent.contains(stated)) {
                 asked.fields.insert("generation".to_owned(), current.generation.into());
@@ -69,7 +69,7 @@ pub async fn put(mut asked: PlainRequest) -> PlainResult {
     };
     let request = json!({ "resource": Value::Object(asked.fields.clone()) });
     let stored: Resource = asked.call_with(method, &request).await?;
-    Ok(respond(status, &definition::resource(&stored)))
+    Ok(respond(status, &definition::write(&stored)))
 }
 
 /// Removes a resource, the state of its limits and its permits.

@@ -1,13 +1,10 @@
 //! The description of the plain routes.
 
+use tollgate_definitions::json::{Bytes, read};
 use tollgate_vendors::preset::Presets;
 
 use super::*;
-use crate::http::{
-    descriptors::API,
-    message::{Bytes, read},
-    openapi::openapi,
-};
+use crate::http::{descriptors::API, openapi::openapi};
 
 #[tokio::test]
 async fn everything_described_is_served() {

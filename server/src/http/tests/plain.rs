@@ -1,17 +1,17 @@
 //! The plain routes.
 
 use serde_json::json;
-use tollgate_definitions::{json as definition, message::definition as parse};
+use tollgate_definitions::{
+    json::{self as definition, Bytes, read},
+    message::definition as parse,
+};
 use tollgate_limiter::{CommandError, StoredResource, Violation};
 use tollgate_proto::v1;
 use tollgate_replica::call::{Call, Query, Reply};
 use tollgate_vendors::preset::Presets;
 
 use super::*;
-use crate::http::{
-    descriptors::API,
-    message::{Bytes, read},
-};
+use crate::http::descriptors::API;
 
 #[tokio::test]
 async fn a_denial_is_an_error_to_tools_that_only_know_http() {
@@ -159,6 +159,23 @@ async fn web_pages_of_others_are_refused_on_every_path() {
     assert!(site.rig.calls.lock().is_empty());
 }
 
+#[tokio::test]
+async fn the_status_in_a_definition_is_ignored() {
+    let nothing_there = |call: &Call| match call {
+        Call::Query(Query::Resource(_)) => Some(Ok(Reply::Resource(None))),
+        Call::Query(_) => Some(Ok(Reply::Resources { page: vec![], more: false })),
+        _ => by_cost(call),
+    };
+    let site = Site::from(Rig::leading(nothing_there).await);
+    let refused_calls = vec![v1::RefusedCalls { pace: Some(v1::Pace::default()), ..Default::default() }];
+    let resource = v1::Resource { name: "a".to_owned(), refused_calls, ..Default::default() };
+    let body = definition::write(&resource).to_string();
+    let (_, _, answer) = ask(&site, Method::PUT, "/v1/resources/a", &[JSON], body).await;
+    // Its only fault is that it has no limits.
+    let fields = answer["error"]["fields"].as_array().unwrap();
+    assert!(matches!(&fields[..], [only] if only["field"].as_str().unwrap().ends_with("limits")), "{answer}");
+}
+
 /// What was read can be sent back, whatever the resource has.
 #[test]
 fn a_definition_reads_as_it_is_written() {
@@ -170,7 +187,7 @@ fn a_definition_reads_as_it_is_written() {
         let stored = StoredResource::new(parse(resources[0].clone()).unwrap(), 3);
         let resource = tollgate_definitions::message::resource(stored);
         let read: v1::Resource =
-            read(&of, &definition::resource(&resource), Bytes::Text).unwrap().transcode_to().unwrap();
+            read(&of, &definition::write(&resource), Bytes::Text).unwrap().transcode_to().unwrap();
         assert_eq!(parse(read), parse(resource), "{name}");
         tried += 1;
     }

@@ -6,12 +6,10 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::json;
+use tollgate_definitions::json::{Bytes, read};
 
 use super::{from_json, to_json};
-use crate::http::{
-    descriptors::{API, method},
-    message::{self, Bytes},
-};
+use crate::http::descriptors::{API, method};
 
 /// Some message with a few fields, and fewer the deeper it is.
 fn any_message(of: &MessageDescriptor, depth: u32, random: &mut StdRng) -> DynamicMessage {
@@ -101,7 +99,7 @@ fn what_is_written_in_another_way_is_left_to_the_patient_reader() {
             format!(r#"{{"calls":[{{"id":1,"acquire":{acquire},"renew":null}}],"cancelled":["2",3]}}"#);
         let quick = from_json(&of, json.as_bytes());
         assert_eq!(quick.is_some(), is_quick, "{json}");
-        let patient = message::read(&of, &serde_json::from_str(&json).unwrap(), Bytes::Base64).unwrap();
+        let patient = read(&of, &serde_json::from_str(&json).unwrap(), Bytes::Base64).unwrap();
         if let Some(quick) = quick {
             let quick = DynamicMessage::decode(of.clone(), quick.as_slice()).unwrap();
             assert_eq!(json!(quick), json!(patient), "{json}");

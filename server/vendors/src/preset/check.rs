@@ -70,7 +70,7 @@ fn plan_problems(preset: &Preset, plan: &Plan) -> Vec<String> {
         problems.push("its name must be lower-case letters, digits, '_' and '-'".to_owned());
     }
     for twice in repeated(plan.operations.iter().map(|operation| &operation.name)) {
-        problems.push(format!("operation: `{twice}` is there twice"));
+        problems.push(format!("operation: `{twice}` appears twice"));
     }
     for Operation { name, cost, .. } in &plan.operations {
         if !(1..=MAX_AMOUNT).contains(cost) {

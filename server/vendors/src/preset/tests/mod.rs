@@ -368,11 +368,11 @@ fn what_a_resource_gets_wrong_is_told_with_its_line() {
     for (lines, expected) in [
         (
             "preset = \"hubspt\"",
-            "line 3: resource[0].preset: `hubspt` is not known here; did you mean `hubspot`? (for one of your own add --preset-file FILE)",
+            "line 3: resource[0].preset: `hubspt` is unknown; did you mean `hubspot`? (for one of your own add --preset-file FILE)",
         ),
         (
             "preset = \"hubspot:profesional\"",
-            "line 3: resource[0].preset: hubspot: `profesional` is not known here; did you mean `professional`?",
+            "line 3: resource[0].preset: hubspot: `profesional` is unknown; did you mean `professional`?",
         ),
         (
             "preset = \"acme\"\nparameters = { seets = 3 }",
@@ -389,7 +389,7 @@ fn what_a_resource_gets_wrong_is_told_with_its_line() {
         ),
         (
             "preset = \"acme\"\n[[resource.limit]]\nname = \"daily\"\nkind = \"sliding\"",
-            "line 6: resource[0].limit[0].kind: `sliding` is not known here; did you mean `sliding_window`?",
+            "line 6: resource[0].limit[0].kind: `sliding` is unknown; did you mean `sliding_window`?",
         ),
         (
             "preset = \"acme\"\n[[resource.limit]]\nname = \"dayly\"\namount = 3",
@@ -414,17 +414,17 @@ fn each_fault_of_a_preset_names_its_line_and_key() {
         ("\"acme\"", "\"Acme Inc\"", "vendor: must be parts of lower-case letters"),
         ("\"2026-11-22\"", "\"22.11.2026\"", "line 5: verified_on: "),
         ("confidence = \"doc\"\n", "", "plan[0].confidence: is required, here or for all plans"),
-        ("\"doc\"", "\"docs\"", "line 6: confidence: `docs` is not known here; did you mean `doc`?"),
+        ("\"doc\"", "\"docs\"", "line 6: confidence: `docs` is unknown; did you mean `doc`?"),
         (
             "default_plan = \"basic\"",
             "default_plan = \"basics\"",
-            "default_plan: `basics` is not known here; did you mean `basic`?",
+            "default_plan: `basics` is unknown; did you mean `basic`?",
         ),
         ("default = 3", "default = 300", "parameter[0].default: must be 0 to 100, not 300"),
         (
             "parameter = \"seats\"",
             "parameter = \"seat\"",
-            "plan basic: allowance: `seat` is not known here; did you mean `seats`?",
+            "plan basic: allowance: `seat` is unknown; did you mean `seats`?",
         ),
         (
             "limit = \"daily\"\nparameter",
@@ -438,20 +438,16 @@ fn each_fault_of_a_preset_names_its_line_and_key() {
         (
             "gives = \"remaining\"",
             "gives = \"remainder\"",
-            "header[0].gives: `remainder` is not known here; did you mean `remaining`?",
+            "header[0].gives: `remainder` is unknown; did you mean `remaining`?",
         ),
         ("gives = \"remaining\"\n", "", "header[0].gives: is required: one of retry_after"),
         ("X-Left", "X Left", "header[0].name: invalid HTTP header name"),
-        (
-            "limit = \"daily\"\nformat",
-            "limit = \"weekly\"\nformat",
-            "header or limited: `weekly` is not known here",
-        ),
+        ("limit = \"daily\"\nformat", "limit = \"weekly\"\nformat", "header or limited: `weekly` is unknown"),
         ("format = \"epoch_seconds\"\n", "", "header[1].format: is required: one of seconds"),
         (
             "\"epoch_seconds\"",
             "\"epoch\"",
-            "header[1].format: `epoch` is not known here; did you mean `epoch_seconds`?",
+            "header[1].format: `epoch` is unknown; did you mean `epoch_seconds`?",
         ),
         ("is = \"day\"", "si = \"day\"", "header[1].only_if.si: unknown key"),
         ("header = \"X-Kind\", is", "is", "header[1].only_if.header: is required"),

@@ -1,28 +1,24 @@
-//! Reads a message of the API from JSON as programs and people write it: names as in the `.proto` or in camel case, durations as
-//! `"25s"` or a number of seconds, words for enums in any letter case, numbers in quotes.
-
-mod values;
+//! Reads any message of the API from JSON, in the forms that programs and people write: names as in the `.proto` or in camel
+//! case, durations as `"25s"` or a number of seconds, enum words in any letter case, and numbers in quotes.
 
 use std::{collections::HashMap, fmt};
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
 use serde_json::Value as Json;
-use tollgate_definitions::{
+
+use super::values::Shown;
+use crate::{
     message::{Fields, Invalid},
     nearest,
+    reflect::{DURATION, is_duration, oneof},
 };
 
-use self::values::Shown;
-pub use self::values::word;
-
-const DURATION: &str = "google.protobuf.Duration";
-
-/// What a text stands for in a field of bytes.
+/// How to read a string in a field of bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Bytes {
-    /// Base64, as protobuf's JSON has it.
+    /// As base64, like protobuf's JSON.
     Base64,
-    /// Itself, for people; what is no text has a field of its own that ends in `_base64`.
+    /// As plain text. To send binary data, append `_base64` to the name of the field.
     Text,
 }
 
@@ -37,14 +33,14 @@ pub fn read(of: &MessageDescriptor, json: &Json, bytes: Bytes) -> Result<Dynamic
     reader.faults.finish(message)
 }
 
-struct Reader {
+pub(super) struct Reader {
     faults: Fields,
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
 }
 
-/// Where a value stands.
+/// The path of a value.
 #[derive(Clone, Copy)]
-enum Place<'a> {
+pub(super) enum Place<'a> {
     Root,
     Field(&'a Place<'a>, &'a str),
     Item(&'a Place<'a>, usize),
@@ -64,12 +60,17 @@ impl fmt::Display for Place<'_> {
 }
 
 impl Reader {
-    fn reject<T>(&mut self, at: Place<'_>, problem: impl fmt::Display) -> Option<T> {
+    pub(super) fn reject<T>(&mut self, at: Place<'_>, problem: impl fmt::Display) -> Option<T> {
         self.faults.reject(at.to_string(), problem);
         None
     }
 
-    fn message(&mut self, of: &MessageDescriptor, json: &Json, at: Place<'_>) -> Option<DynamicMessage> {
+    pub(super) fn message(
+        &mut self,
+        of: &MessageDescriptor,
+        json: &Json,
+        at: Place<'_>,
+    ) -> Option<DynamicMessage> {
         if of.full_name() == DURATION {
             return self.duration(of, json, at);
         }
@@ -86,13 +87,13 @@ impl Reader {
                 }
                 continue;
             };
-            // What is absent may be written as null; and tools send an empty text for what was left empty in a form.
+            // Null means absent. So does an empty string, which tools send for an empty field of a form.
             let is_text = !field.is_list() && matches!(field.kind(), Kind::String | Kind::Bytes);
             if json.is_null() || !is_text && json == "" {
                 continue;
             }
             let at = Place::Field(&at, field.name());
-            if let Some(other) = other_of_the_same(&message, &field) {
+            if let Some(other) = conflicting_field(&message, &field) {
                 self.reject::<()>(at, format_args!("cannot be given together with `{}`", other.name()));
                 continue;
             }
@@ -106,7 +107,7 @@ impl Reader {
         Some(message)
     }
 
-    /// The field that a name stands for, and how bytes are written there.
+    /// Finds the field for a name, and how its bytes are encoded.
     fn field(&self, of: &MessageDescriptor, name: &str) -> Option<(FieldDescriptor, Bytes)> {
         let plain = of.get_field_by_name(name).or_else(|| of.get_field_by_json_name(name));
         if let Some(field) = plain {
@@ -150,12 +151,7 @@ impl Reader {
     }
 }
 
-/// Whether the field holds a length of time.
-pub fn is_duration(field: &FieldDescriptor) -> bool {
-    matches!(field.kind(), Kind::Message(of) if of.full_name() == DURATION)
-}
-
-/// A limit that was read from here says `"kind": "token_bucket"` beside its `token_bucket`.
+/// Whether this is an entry such as `"kind": "token_bucket"`, which the writer adds next to the field of a `oneof`.
 fn names_the_kind(
     of: &MessageDescriptor,
     name: &str,
@@ -166,8 +162,8 @@ fn names_the_kind(
     of.oneofs().any(is_kind) && json.as_str().is_some_and(|kind| entries.contains_key(kind))
 }
 
-/// The field that is set already, of those of which only one may be.
-fn other_of_the_same(message: &DynamicMessage, field: &FieldDescriptor) -> Option<FieldDescriptor> {
-    let oneof = field.containing_oneof().filter(|oneof| !oneof.is_synthetic())?;
+/// Another field of the same `oneof` that is already set.
+fn conflicting_field(message: &DynamicMessage, field: &FieldDescriptor) -> Option<FieldDescriptor> {
+    let oneof = oneof(field)?;
     oneof.fields().find(|other| other != field && message.has_field(other))
 }

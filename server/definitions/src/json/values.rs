@@ -1,4 +1,4 @@
-//! Single values: numbers, words, durations, bytes.
+//! Reads single values from JSON: numbers, words, durations and bytes.
 
 use std::{fmt, time::Duration};
 
@@ -8,9 +8,12 @@ use base64::{
 };
 use prost_reflect::{DynamicMessage, EnumDescriptor, Kind, MessageDescriptor, Value};
 use serde_json::Value as Json;
-use tollgate_definitions::{duration, nearest};
 
-use super::{Bytes, Place, Reader};
+use super::read::{Bytes, Place, Reader};
+use crate::{
+    duration, nearest,
+    reflect::{word, words},
+};
 
 /// Base64 with or without padding, as clients of all kinds send it.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -31,11 +34,11 @@ impl Reader {
             },
             Kind::String => match json {
                 Json::String(text) => Some(Value::String(text.clone())),
-                // An id that a tool knows as a number.
+                // Some tools send ids as numbers.
                 Json::Number(_) => {
                     self.integer(json, at, 0, i64::MAX.into()).map(|number| Value::String(number.to_string()))
                 }
-                _ => self.reject(at, format_args!("must be a text, not {}", Shown(json))),
+                _ => self.reject(at, format_args!("must be a string, not {}", Shown(json))),
             },
             Kind::Bytes => self.bytes(json, at),
             Kind::Uint32 | Kind::Fixed32 => {
@@ -50,12 +53,12 @@ impl Reader {
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => self
                 .integer(json, at, i64::MIN.into(), i64::MAX.into())
                 .map(|number| Value::I64(number as i64)),
-            Kind::Float | Kind::Double => self.reject(at, "is a fraction, which no request has"),
+            Kind::Float | Kind::Double => self.reject(at, "is a float field, which is not supported"),
         }
     }
 
     fn integer(&mut self, json: &Json, at: Place<'_>, min: i128, max: i128) -> Option<i128> {
-        // Above that, a fraction cannot tell neighbours apart.
+        // Above 2^53, a float cannot represent every integer.
         let exact = |number: &f64| number.fract() == 0.0 && number.abs() < 9_007_199_254_740_992.0;
         let number = match json {
             Json::Number(number) => number
@@ -74,9 +77,9 @@ impl Reader {
     }
 
     fn word(&mut self, of: &EnumDescriptor, json: &Json, at: Place<'_>) -> Option<i32> {
-        // In protobuf's own JSON.
+        // Protobuf's own JSON also allows the number.
         if let Some(number) = json.as_i64().filter(|_| self.bytes == Bytes::Base64) {
-            return i32::try_from(number).ok().or_else(|| self.reject(at, "is no number of a word"));
+            return i32::try_from(number).ok().or_else(|| self.reject(at, "is out of range for an enum"));
         }
         let text = json.as_str().unwrap_or_default().trim();
         let found = of.values().find(|value| {
@@ -84,7 +87,7 @@ impl Reader {
             spelt(value.name()) || spelt(&word(of, value.name()))
         });
         found.map(|value| value.number()).or_else(|| {
-            let known: Vec<_> = of.values().skip(1).map(|value| word(of, value.name())).collect();
+            let known: Vec<_> = words(of).into_iter().map(|(word, _)| word).collect();
             self.reject(at, format_args!("must be one of `{}`, not {}", known.join("`, `"), Shown(json)))
         })
     }
@@ -98,7 +101,7 @@ impl Reader {
                     Err(_) => return self.reject(at, "must be base64"),
                 }
             }
-            // The body of an answer that a tool has read already.
+            // A vendor's response body that a tool has already parsed.
             (json, Bytes::Text) => json.to_string().into_bytes(),
             (json, Bytes::Base64) => {
                 return self.reject(at, format_args!("must be base64, not {}", Shown(json)));
@@ -125,7 +128,7 @@ impl Reader {
         };
         let Some(read) = read.filter(|read| i64::try_from(read.as_secs()).is_ok()) else {
             let problem =
-                format_args!("must be a number of seconds, or a text such as \"25s\", not {}", Shown(json));
+                format_args!("must be a number of seconds, or a string such as \"25s\", not {}", Shown(json));
             return self.reject(at, problem);
         };
         let mut message = DynamicMessage::new(of.clone());
@@ -135,14 +138,7 @@ impl Reader {
     }
 }
 
-/// The word for a value of an enum: `PRIORITY_HIGH` of `Priority` is `high`.
-pub fn word(of: &EnumDescriptor, name: &str) -> String {
-    let first = of.default_value();
-    let prefix = first.name().strip_suffix("UNSPECIFIED").unwrap_or_default();
-    name.strip_prefix(prefix).unwrap_or(name).to_lowercase()
-}
-
-/// A value in an error: short, whatever it is.
+/// Shows a value in an error, shortened if necessary.
 pub(super) struct Shown<'a>(pub(super) &'a Json);
 
 impl fmt::Display for Shown<'_> {

@@ -1,0 +1,84 @@
+//! Reads one resource from TOML, and merges it with its preset. A key in the file replaces the preset's value. This file has the
+//! fields that merge in another way.
+
+use std::{collections::BTreeMap, mem};
+
+use tollgate_proto::v1::{self, UnknownOperations};
+
+use super::{limit::limits, spread, table::fields, template::Templates};
+use crate::{
+    reflect::Reflect,
+    toml_reader::{Reader, Section},
+};
+
+/// Reads a `[[resource]]` table.
+pub fn resource<'i>(
+    reader: &mut Reader<'i>,
+    mut section: Section<'_, 'i>,
+    presets: &dyn Templates,
+) -> v1::Resource {
+    let keys = reader.texts(&mut section, "keys").unwrap_or_default();
+    let mut base = expansion(reader, &mut section, presets, &keys).unwrap_or_default();
+    let preset_limits = mem::take(&mut base.limits);
+    let preset_costs = mem::take(&mut base.operation_costs);
+    let preset_operations = mem::take(&mut base.known_operations);
+
+    // `true` keeps the preset's circuit breaker or adds the default one. `false` removes it.
+    if section.has_boolean("circuit_breaker") {
+        let is_wanted = reader.boolean(&mut section, "circuit_breaker") == Some(true);
+        base.circuit_breaker = is_wanted.then(|| base.circuit_breaker.unwrap_or_default());
+    }
+    let sections = reader.sections(&mut section, "limit");
+    let mut message = base.to_dynamic();
+    fields(reader, &mut section, &mut message);
+    let mut resource = v1::Resource { keys, ..Reflect::from_dynamic(&message) };
+    resource.limits = spread::follow(limits(reader, sections, preset_limits.clone()), &preset_limits);
+
+    // The first matching cost applies, so the file's costs come before the preset's.
+    let costs = &mut resource.operation_costs;
+    let is_new = |cost: &v1::OperationCost| costs.iter().all(|own| own.operation != cost.operation);
+    costs.extend(preset_costs.into_iter().filter(is_new).collect::<Vec<_>>());
+
+    // A file that lists operations gets unknown ones reported by default, even if the preset accepts them.
+    if !resource.known_operations.is_empty() && !section.has("unknown_operations") {
+        resource.set_unknown_operations(UnknownOperations::Unspecified);
+    }
+    // The preset's operations have no effect if unknown ones are accepted.
+    if resource.unknown_operations() != UnknownOperations::Accept {
+        resource.known_operations.extend(preset_operations);
+    }
+    reader.finish(section);
+    resource
+}
+
+/// The definition that the resource's preset expands to.
+fn expansion<'i>(
+    reader: &mut Reader<'i>,
+    section: &mut Section<'_, 'i>,
+    presets: &dyn Templates,
+    keys: &[String],
+) -> Option<v1::Resource> {
+    let name: String = reader.text(section, "preset")?;
+    let template = match presets.template(&name) {
+        Ok(template) => template,
+        Err(problem) => {
+            reader.reject(section, "preset", problem);
+            // The parameters cannot be checked without the preset. Mark them as read, so that they are not reported as unknown.
+            let _ = reader.section(section, "parameters");
+            return None;
+        }
+    };
+    let mut given = BTreeMap::new();
+    if let Some(mut values) = reader.section(section, "parameters") {
+        for parameter in template.parameters() {
+            if let Some(value) = reader.integer(&mut values, &parameter.name) {
+                match parameter.check(value) {
+                    Ok(()) => drop(given.insert(parameter.name.clone(), value)),
+                    Err(problem) => reader.reject(&values, &parameter.name, problem),
+                }
+            }
+        }
+        reader.finish(values);
+    }
+    Some(template.expand(&given, keys))
+}

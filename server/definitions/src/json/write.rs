@@ -1,0 +1,106 @@
+//! Writes a message as JSON. Every field appears, and an absent one is null. The exceptions are in this file.
+
+use prost_reflect::{DynamicMessage, EnumDescriptor, Kind, ReflectMessage, Value};
+use serde_json::{Map, Value as Json, json};
+use tollgate_proto::v1::Pace;
+
+use super::wire_seconds;
+use crate::reflect::{DURATION, Reflect, is_duration, oneof, qualified_name, word_of};
+
+/// Fields that appear only when they are set.
+const OMITTED_IF_UNSET: [&str; 3] = ["Limit.renamed_from", "FixedWindow.month_day", "FixedWindow.weekday"];
+
+/// Numbers that are null instead of 0.
+const NULL_IF_UNSET: [&str; 1] = ["TightenedLimit.told"];
+
+/// Writes a message.
+pub fn write<M: Reflect>(message: &M) -> Json {
+    self::message(&message.to_dynamic())
+}
+
+fn message(message: &DynamicMessage) -> Json {
+    match message.descriptor().full_name() {
+        DURATION => wire_seconds(Some(Reflect::from_dynamic(message))),
+        Pace::NAME => pace(message),
+        _ => object(message),
+    }
+}
+
+fn object(message: &DynamicMessage) -> Json {
+    let mut object = Map::new();
+    for field in message.descriptor().fields() {
+        let (name, is_set) = (qualified_name(&field), message.has_field(&field));
+        let is_null = !is_set && (field.supports_presence() || NULL_IF_UNSET.contains(&name));
+        let json = if is_null { Json::Null } else { value(&field.kind(), &message.get_field(&field)) };
+        if (!is_set || json.is_null()) && (oneof(&field).is_some() || OMITTED_IF_UNSET.contains(&name)) {
+            continue;
+        }
+        // `"kind": "token_bucket"` tells a program which field to read.
+        if let Some(oneof) = oneof(&field) {
+            object.insert(oneof.name().to_owned(), field.name().into());
+        }
+        object.insert([field.name(), if is_duration(&field) { "_seconds" } else { "" }].concat(), json);
+    }
+    object.into()
+}
+
+fn value(kind: &Kind, value: &Value) -> Json {
+    match (value, kind) {
+        (Value::Message(inner), _) => message(inner),
+        (Value::List(items), _) => {
+            items.iter().map(|item| self::value(kind, item)).filter(|item| !item.is_null()).collect()
+        }
+        (Value::EnumNumber(number), Kind::Enum(of)) => {
+            word_of(of, *number).map_or_else(|| unspecified(of).into(), Json::from)
+        }
+        (Value::String(text), _) => text.as_str().into(),
+        (Value::Bool(is), _) => (*is).into(),
+        (Value::U32(number), _) => (*number).into(),
+        (Value::U64(number), _) => (*number).into(),
+        (Value::I32(number), _) => (*number).into(),
+        (Value::I64(number), _) => (*number).into(),
+        // Definitions and usage have no bytes, maps or floats.
+        _ => Json::Null,
+    }
+}
+
+/// The word for an enum value that is unspecified, or that only a newer server knows.
+fn unspecified(of: &EnumDescriptor) -> Option<&'static str> {
+    match of.name() {
+        "Scope" => Some("resource"),
+        "Anchor" => Some("epoch"),
+        "UnknownOperations" => Some("accept"),
+        "KeyState" | "CircuitState" => Some("unknown"),
+        _ => None,
+    }
+}
+
+/// The message counts in millionths. JSON has fractions instead.
+fn pace(message: &DynamicMessage) -> Json {
+    let pace = Pace::from_dynamic(message);
+    json!({
+        "per_second": pace.micros_per_second as f64 / 1e6,
+        "full_per_second": pace.full_micros_per_second as f64 / 1e6,
+        "full_in_seconds": wire_seconds(Some(pace.full_in.unwrap_or_default())),
+        "cause": object(message)["cause"],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tollgate_proto::v1::{Resource, TightenedLimit};
+
+    use super::*;
+
+    #[test]
+    fn what_the_vendor_has_not_said_is_null() {
+        let ago = prost_types::Duration { seconds: 180, nanos: 0 };
+        let limit =
+            |told| TightenedLimit { told, told_ago: Some(ago).filter(|_| told > 0), ..Default::default() };
+        let resource = write(&Resource { tightened: vec![limit(10), limit(0)], ..Default::default() });
+        let said = &resource["tightened"][0];
+        assert_eq!((&said["told"], &said["told_ago_seconds"]), (&json!(10), &json!(180.0)));
+        let said = &resource["tightened"][1];
+        assert_eq!((&said["told"], &said["told_ago_seconds"]), (&Json::Null, &Json::Null));
+    }
+}
