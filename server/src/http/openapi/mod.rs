@@ -14,7 +14,7 @@ use axum::{extract::State, response::Response};
 use http::StatusCode;
 use prost_reflect::DescriptorPool;
 use serde_json::{Map, Value, json};
-use tollgate_definitions::json as definition;
+use tollgate_definitions::{json as definition, reflect::STATUS_FIELDS};
 use tollgate_presentation::{json as shown, overview::Row, why::explain};
 use tollgate_proto::v1;
 use tollgate_vendors::preset::Presets;
@@ -51,8 +51,7 @@ const ROUTES: [Route; 15] = [
         answers: || {
             let granted = answers("GrantedPermit", shown::granted);
             let result = answers("SharedResult", shown::shared_result);
-            let denied =
-                answers("DeniedPermit", |denied: &v1::DeniedPermit| shown::denied(&denied.clone().into()));
+            let denied = answers("DeniedPermit", shown::denied);
             vec![(200, json!({ "anyOf": [granted, result] })), (429, json!({ "anyOf": [denied, error()] }))]
         },
     },
@@ -112,7 +111,7 @@ const ROUTES: [Route; 15] = [
         calls: "ResourceService/GetResource",
         id: "GetResource",
         addressed: &["name"],
-        answers: || vec![(200, answers("Resource", definition::resource))],
+        answers: || vec![(200, answers("Resource", definition::write::<v1::Resource>))],
     },
     Route {
         path: "/v1/resources/{name}",
@@ -121,7 +120,7 @@ const ROUTES: [Route; 15] = [
         id: "UpdateResource",
         addressed: &["name"],
         answers: || {
-            let stored = answers("Resource", definition::resource);
+            let stored = answers("Resource", definition::write::<v1::Resource>);
             vec![(200, stored.clone()), (201, stored)]
         },
     },
@@ -234,7 +233,7 @@ fn operation(api: &DescriptorPool, route: &Route, schemas: &mut Schemas) -> Valu
     if route.method == "put" {
         let schema = &mut operation["requestBody"]["content"]["application/json"]["schema"]["properties"];
         // The server ignores these fields, so any value is valid.
-        plain::ADDED
+        STATUS_FIELDS
             .iter()
             .for_each(|added| schema[added] = json!({ "description": "Ignored: the server adds it." }));
     }

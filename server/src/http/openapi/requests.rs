@@ -4,16 +4,14 @@ use prost_reflect::{
     DescriptorPool, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor,
 };
 use serde_json::{Map, Value, json};
+use tollgate_definitions::reflect::{is_duration, word};
 
 use super::{
     bounds::{self, Bounds},
     comments::comment,
     lenient, rules,
 };
-use crate::http::{
-    descriptors::method_in,
-    message::{is_duration, word},
-};
+use crate::http::descriptors::method_in;
 
 /// The longest time that nodes count, in seconds: 64 bits of nanoseconds.
 const TIME_MAX: f64 = 18_446_744_073.0;

@@ -2,10 +2,10 @@
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 use serde_json::{Value, json};
+use tollgate_definitions::reflect::is_duration;
 use tollgate_limiter::{LimitName, ResourceName};
 
 use super::bounds::path;
-use crate::http::message::is_duration;
 
 /// The required fields and oneofs, by path.
 pub const REQUIRED: &[&str] = &[
