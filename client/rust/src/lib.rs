@@ -62,6 +62,7 @@ mod pipeline;
 mod prefetch;
 #[cfg(feature = "reqwest")]
 mod read_ahead;
+mod request_kind;
 mod runtimes;
 mod transport;
 mod work_report;
@@ -136,11 +137,7 @@ pub mod permits {
         client::DEADLINE_DEFAULT,
         error::{Unusable, Violation},
         feedback::{Report, Understood},
-        permit::{
-            lease::CLOCK_RATE_TOLERANCE,
-            release::{Release, Released},
-            renew::Renew,
-        },
+        permit::{lease::CLOCK_RATE_TOLERANCE, release::Release, released::Released, renew::Renew},
         prefetch::{Prefetch, PrefetchBounds, Prefetched},
         transport::attempt::DEADLINE_MAX,
     };
@@ -174,7 +171,7 @@ pub mod administration {
             pause_order::PauseOrder,
             token_definition::TokenDefinition,
         },
-        client::NODES_DEFAULT,
+        client::builder::NODES_DEFAULT,
         environment::{AUTHORITIES_VARIABLE, NODES_VARIABLE, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE},
     };
 }

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     answer::{Answer, BODY_BYTES_MAX},
-    call::{CallError, CallRules, Observation, Observe},
+    call::{CallError, CallRules, Observation, Observe, Retries},
     debug::debug,
     permit::slot_guard::SlotGuard,
     read_ahead::ReadAhead,
@@ -129,7 +129,7 @@ impl Middleware for PermitMiddleware {
         // What cannot be cloned is there for one try.
         let limiter = match request.try_clone() {
             Some(_) => limiter,
-            None => limiter.retries(crate::Retries::none()),
+            None => limiter.retries(Retries::none()),
         };
         let mut held = Some(request);
         // A try that is stopped does not give them back.

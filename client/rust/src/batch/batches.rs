@@ -14,7 +14,7 @@ use tokio::{
 };
 use tollgate_proto::v1::ReportWorkRequest;
 
-use super::{BatchBounds, BatchError, BatchReply};
+use super::{bounds::BatchBounds, error::BatchError, reply::BatchReply};
 use crate::{
     acquire::request::Acquire,
     call::{CallError, Limiter, Observation, Observe},

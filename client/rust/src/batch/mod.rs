@@ -1,81 +1,21 @@
 //! Many records, one call: vendors count calls, and take a hundred records with each.
 
 mod batches;
+mod bounds;
 mod error;
+mod reply;
 
 use std::{sync::Arc, time::Duration};
 
 use self::batches::{Batches, SendBatch};
-pub use self::error::BatchError;
+pub use self::{bounds::BatchBounds, error::BatchError, reply::BatchReply};
 use crate::{
     acquire::request::Acquire,
-    answer::Answer,
-    call::{IntoAcquire, Limiter, Observation, Observe},
+    call::{IntoAcquire, Limiter, Observe},
     debug::debug,
     error::Error,
     permit::Permit,
 };
-
-/// Batches at once, at most.
-const BATCHES_MAX: u32 = 10_000;
-
-/// The longest time that a batch is open for more records.
-const LINGER_MAX: Duration = Duration::from_secs(3_600);
-
-/// How records become batches. More may be said here one day: begin with the default, as in `BatchBounds::default().size(200)`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchBounds {
-    /// Records in a batch, at most: 1 or more. HubSpot takes 100, Salesforce's composite calls 200. Default 100.
-    pub size: usize,
-    /// How long a batch is open for more records before it asks for its permit: at most 1 h. Default 50 ms.
-    pub linger: Duration,
-    /// Batches under way at once: 1 to 10,000. Further records wait until one of them has ended, and then go in full batches. Default 8.
-    pub batches: u32,
-}
-
-impl BatchBounds {
-    /// The same with another `size`.
-    #[must_use]
-    pub fn size(mut self, size: usize) -> BatchBounds {
-        self.size = size;
-        self
-    }
-
-    /// The same with another `linger`.
-    #[must_use]
-    pub fn linger(mut self, linger: Duration) -> BatchBounds {
-        self.linger = linger;
-        self
-    }
-
-    /// The same with another `batches`.
-    #[must_use]
-    pub fn batches(mut self, batches: u32) -> BatchBounds {
-        self.batches = batches;
-        self
-    }
-}
-
-impl Default for BatchBounds {
-    fn default() -> BatchBounds {
-        BatchBounds { size: 100, linger: Duration::from_millis(50), batches: 8 }
-    }
-}
-
-/// What a vendor answered to a batch: what it said as a whole, and what became of each record, in their order.
-#[derive(Clone, Debug)]
-pub struct BatchReply<T, E> {
-    /// The answer as a whole.
-    pub answer: Answer,
-    /// One for each record.
-    pub results: Vec<Result<T, E>>,
-}
-
-impl<T, E> Observe for BatchReply<T, E> {
-    fn observe(&self) -> Observation {
-        self.answer.observe()
-    }
-}
 
 /// Gathers single records into a vendor's batches, with one permit each, and hands the results back one by one. Cheap to clone; all
 /// clones fill the same batches.
@@ -140,18 +80,7 @@ where
     where
         F: Future<Output = Result<BatchReply<T, E>, C>> + Send + 'static,
     {
-        if bounds.size == 0 {
-            return Err(Error::invalid("size", "must be 1 or more, not 0"));
-        }
-        if !(1..=BATCHES_MAX).contains(&bounds.batches) {
-            return Err(Error::invalid(
-                "batches",
-                format!("must be 1 to {BATCHES_MAX}, not {}", bounds.batches),
-            ));
-        }
-        if bounds.linger > LINGER_MAX {
-            return Err(Error::invalid("linger", format!("must be at most 1h, not {:?}", bounds.linger)));
-        }
+        bounds.check()?;
         let request: Acquire = request.into_acquire(limiter.client());
         let send: SendBatch<R, T, E, C> = Box::new(move |permit, records| Box::pin(send(permit, records)));
         Ok(Batcher { batches: Arc::new(Batches::new(limiter, request, bounds, send)) })

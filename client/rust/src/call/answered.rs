@@ -1,6 +1,6 @@
 //! What a vendor has answered, whatever a call makes of it.
 
-use super::{Observation, Observe};
+use super::observe::{Observation, Observe};
 use crate::permit::Permit;
 
 impl Permit {

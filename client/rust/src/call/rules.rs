@@ -2,7 +2,7 @@
 
 use crate::{acquire::request::Acquire, client::Client, debug::debug, permit::Permit};
 
-use super::{IntoAcquire, Limiter};
+use super::{into_acquire::IntoAcquire, limiter::Limiter};
 
 /// What a [`PermitLayer`](crate::PermitLayer) or [`PermitMiddleware`](crate::PermitMiddleware) does with each request: which permit
 /// it asks for, whether the request may be made twice, and what is to be added to it.

@@ -5,15 +5,11 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tollgate_proto::v1::{AcquirePermitRequest, Outcome};
 
-use super::{Limiter, observe::Observation};
+use super::{limiter::Limiter, observe::Observation};
 use crate::{
     error::Error,
     feedback::{Report, Understood},
-    permit::{
-        Permit,
-        kept_result::KeptResult,
-        release::{Release, Released},
-    },
+    permit::{Permit, kept_result::KeptResult, release::Release, released::Released},
 };
 
 /// How long it is tried to release a permit. A result whose meaning only the cluster knows is held back for as long: longer than a new

@@ -2,46 +2,14 @@
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
-use super::{CallError, Limiter, Observation, Observe, tries::End};
-use crate::{
-    acquire::coalesce::Coalesce,
-    answer::Answer,
-    error::Error,
-    permit::{Permit, kept_result::KeptResult},
-};
+use super::{error::CallError, limiter::Limiter, observe::Observe, sharing::Sharing, tries::End};
+use crate::{acquire::coalesce::Coalesce, answer::Answer, error::Error, permit::Permit};
 
 /// How long a result can be kept.
 const KEEP_FOR: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(30 * 24 * 3_600);
 
 /// Bytes of a result that others can have.
 const RESULT_BYTES_MAX: usize = 16 << 10;
-
-/// What others have of a call.
-pub(super) struct Sharing<T> {
-    keep_for: Duration,
-    /// The part of what a try returned that is for all.
-    bytes: fn(&T) -> Option<Vec<u8>>,
-    /// Nobody is to make the call again that may have been carried out.
-    is_made_once: bool,
-}
-
-impl<T> Sharing<T> {
-    /// What others have when nobody has heard how the call went.
-    pub(super) fn unless_heard(&self) -> Option<KeptResult> {
-        self.is_made_once.then(|| KeptResult::outcome_unknown(self.keep_for))
-    }
-
-    /// What others have when it went so; none: the next one makes it.
-    pub(super) fn result(&self, value: Option<&T>, observation: &Observation) -> Option<KeptResult> {
-        let may_be_done = match observation {
-            Observation::Answered(answer) => matches!(answer.status(), 0..400 | 500..),
-            Observation::Unanswered | Observation::NoConnection | Observation::Failed => true,
-            Observation::Unreached | Observation::Unsent | Observation::Unneeded => false,
-        };
-        let known = value.and_then(self.bytes).map(|bytes| KeptResult { bytes, keep_for: self.keep_for });
-        known.or_else(|| self.unless_heard().filter(|_| may_be_done))
-    }
-}
 
 impl Limiter {
     /// Makes a call that others may be making just now, or have made: the first makes it as [`call`](Limiter::call) does, the others

@@ -6,16 +6,18 @@ use tokio::time::{Instant, sleep};
 use tollgate_proto::v1::Outcome;
 
 use super::{
-    CallError, Limiter, Observation, Observe, Unanswered,
+    error::CallError,
+    limiter::Limiter,
+    observe::{Observation, Observe},
+    patience::patiently,
     retries::{Next, Tried},
     settle::{settle, tell},
-    share::Sharing,
+    sharing::Sharing,
+    unanswered::Unanswered,
 };
 use crate::{
     acquire::{
-        ask,
         coalesced::{Coalesced, SharedResult},
-        decide::ByCall,
         request::Acquire,
     },
     answer::Answer,
@@ -23,9 +25,6 @@ use crate::{
     feedback::Understood,
     permit::{Permit, slot_guard::SlotGuard},
 };
-
-/// Permits in a row that may be too old for a call.
-const LATE_MAX: u32 = 3;
 
 /// How a call ended, if not with an error.
 pub(super) enum End<T> {
@@ -103,7 +102,7 @@ impl Limiter {
         let mut patience = self.patience.unwrap_or_default();
         let mut closing = pin!(self.client.background().closing());
         for tries in 1.. {
-            let asking = self.patiently(&request, &mut patience);
+            let asking = patiently(&request, &mut patience);
             let granted = self.unless_stopped(asking, &mut closing, tries - 1).await?;
             let permit = match granted.map_err(|error| CallError::NoPermit { error, tries: tries - 1 })? {
                 Coalesced::Permit(permit) => Arc::new(permit),
@@ -161,23 +160,6 @@ impl Limiter {
         }
     }
 
-    /// A permit that can be used now, or what another's call came to, or why there is neither.
-    pub(super) async fn permit(&self, request: &Acquire) -> Result<Coalesced, Error> {
-        let place = request.client.lines().enter(request).await;
-        let mut asked = request.same().wait_up_to(request.wait_left().saturating_sub(place.waited));
-        for _ in 1..LATE_MAX {
-            match usable(ask::ask_coalesced(asked, ByCall).await) {
-                Err(Error::Unusable(_)) => asked = request.same().anew(),
-                Err(Error::Denied(mut denial)) => {
-                    denial.waited += place.waited;
-                    return Err(Error::Denied(denial));
-                }
-                decided => return decided,
-            }
-        }
-        usable(ask::ask_coalesced(asked, ByCall).await)
-    }
-
     async fn attempt<T, E, F>(
         &self,
         permit: &Arc<Permit>,
@@ -222,20 +204,6 @@ impl Limiter {
             Try::TimedOut => Err(CallError::TimedOut { after: self.timeout, tries }),
             Try::LeaseLost => Err(CallError::LeaseLost { tries }),
         }
-    }
-}
-
-/// The system may have stopped the thread for a moment since the permit was taken: then it goes back.
-fn usable(decided: Result<Coalesced, Error>) -> Result<Coalesced, Error> {
-    match decided {
-        Ok(Coalesced::Permit(permit)) => match permit.ensure_usable() {
-            Ok(()) => Ok(Coalesced::Permit(permit)),
-            Err(unusable) => {
-                permit.release().outcome(Outcome::NotSent).detach();
-                Err(unusable.into())
-            }
-        },
-        other => other,
     }
 }
 

@@ -1,14 +1,17 @@
-//! A client of a cluster that uses TLS or tokens.
+//! Builds a client with TLS or a token, or from environment variables.
 
 use std::{env, fs, path::Path};
 
 use super::Client;
 use crate::{
     debug::debug,
-    environment::{AUTHORITIES_VARIABLE, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE, unreadable},
+    environment::{AUTHORITIES_VARIABLE, NODES_VARIABLE, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE, unreadable},
     error::Error,
     transport::security::{Security, Token},
 };
+
+/// The nodes of `tollgate dev`.
+pub const NODES_DEFAULT: [&str; 3] = ["127.0.0.1:7600", "127.0.0.1:7610", "127.0.0.1:7620"];
 
 /// How to connect, for clusters that use TLS or tokens.
 ///
@@ -27,8 +30,31 @@ pub struct ClientBuilder {
     security: Security,
 }
 
+impl Client {
+    /// A client that uses TLS or a token: see [`ClientBuilder`].
+    pub fn builder<I>(nodes: I) -> ClientBuilder
+    where
+        I: IntoIterator,
+        I::Item: AsRef<str>,
+    {
+        ClientBuilder::new(nodes)
+    }
+
+    /// A client of the nodes that [`NODES_VARIABLE`] lists; by default, [`NODES_DEFAULT`]. It shows the token that the environment has
+    /// ([`ClientBuilder::from_env`]).
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub fn from_env() -> Result<Client, Error> {
+        let listed = env::var(NODES_VARIABLE).unwrap_or_default();
+        let nodes: Vec<_> = listed.split([',', ';']).map(str::trim).filter(|node| !node.is_empty()).collect();
+        let nodes = if nodes.is_empty() { &NODES_DEFAULT[..] } else { &nodes };
+        Client::builder(nodes).from_env()?.connect().map_err(|error| error.about("nodes", NODES_VARIABLE))
+    }
+}
+
 impl ClientBuilder {
-    pub(crate) fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>) -> ClientBuilder {
+    fn new(nodes: impl IntoIterator<Item = impl AsRef<str>>) -> ClientBuilder {
         let nodes = nodes.into_iter().map(|node| node.as_ref().to_owned()).collect();
         ClientBuilder { nodes, security: Security::default() }
     }

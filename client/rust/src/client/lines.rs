@@ -6,18 +6,15 @@
 //!
 //! Those that follow do not claim their time in line as `waited_for`: they would overtake the first ones, whose way to the cluster took longer.
 
-use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    time::Duration,
-};
+use std::time::Duration;
 
 use tokio::time::timeout;
 use tollgate_proto::v1::AcquirePermitRequest;
 
 use crate::{
-    acquire::request::Acquire,
     clock::SleepAwareInstant,
     keyed_semaphore::{KeyedSemaphore, Ticket},
+    request_kind::kind,
 };
 
 /// Calls of one kind that wait at the cluster, at most.
@@ -40,24 +37,14 @@ impl Default for Lines {
 }
 
 impl Lines {
-    /// Waits until the request may go to the cluster, or its wait is over: then the cluster decides it at once.
-    pub(crate) async fn enter(&self, acquire: &Acquire) -> Place<'_> {
-        let (mut ticket, mut waited) = (self.0.join(kind(&acquire.request)), Duration::ZERO);
-        if !ticket.has_turn() && acquire.request.max_wait.is_some() {
+    /// Waits until the request may go to the cluster, for at most `wait`. After that, the cluster decides it at once.
+    pub(crate) async fn enter(&self, request: &AcquirePermitRequest, wait: Duration) -> Place<'_> {
+        let (mut ticket, mut waited) = (self.0.join(kind(request)), Duration::ZERO);
+        if !ticket.has_turn() && request.max_wait.is_some() {
             let since = SleepAwareInstant::now();
-            let _ = timeout(acquire.wait_left(), ticket.turn()).await;
+            let _ = timeout(wait, ticket.turn()).await;
             waited = since.elapsed();
         }
         Place { _ticket: ticket, waited }
     }
-}
-
-/// What lets the cluster serve one request before another that came earlier.
-pub(crate) fn kind(request: &AcquirePermitRequest) -> u64 {
-    let AcquirePermitRequest { resource, operation, consumer, subject, key, priority, coalesce_key, .. } =
-        request;
-    let mut hasher = DefaultHasher::new();
-    (resource, operation, consumer, subject, key, priority, coalesce_key).hash(&mut hasher);
-    request.alternatives.iter().for_each(|other| other.resource.hash(&mut hasher));
-    hasher.finish()
 }

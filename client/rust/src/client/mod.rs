@@ -7,20 +7,16 @@ mod late_permits;
 pub(crate) mod lines;
 mod unreported_work;
 
-use std::{env, pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Response, Status, transport::Channel};
 
-use self::{
-    abandoned::AbandonedRequests, background::Background, builder::ClientBuilder, late_permits::LatePermits,
-    lines::Lines,
-};
+use self::{abandoned::AbandonedRequests, background::Background, late_permits::LatePermits, lines::Lines};
 use crate::{
     clock::End,
     debug::debug,
-    environment::NODES_VARIABLE,
     error::Error,
     runtimes::Runtimes,
     transport::{
@@ -32,9 +28,6 @@ use crate::{
 
 /// The deadline of a call that is not given one.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-
-/// The nodes of `tollgate dev`.
-pub const NODES_DEFAULT: [&str; 3] = ["127.0.0.1:7600", "127.0.0.1:7610", "127.0.0.1:7620"];
 
 /// How long closing a client waits: a new leader is there long before.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
@@ -73,15 +66,6 @@ impl Client {
         Client::with_security(nodes, Security::default())
     }
 
-    /// A client that uses TLS or a token: see [`ClientBuilder`].
-    pub fn builder<I>(nodes: I) -> ClientBuilder
-    where
-        I: IntoIterator,
-        I::Item: AsRef<str>,
-    {
-        ClientBuilder::new(nodes)
-    }
-
     pub(crate) fn with_security<I>(nodes: I, security: Security) -> Result<Client, Error>
     where
         I: IntoIterator,
@@ -89,18 +73,6 @@ impl Client {
     {
         let runtimes = Runtimes::shared();
         Ok(Client::of(Nodes::new(nodes, security, &runtimes)?, runtimes))
-    }
-
-    /// A client of the nodes that [`NODES_VARIABLE`] lists; by default, [`NODES_DEFAULT`]. It shows the token that the environment has
-    /// ([`ClientBuilder::from_env`]).
-    ///
-    /// # Errors
-    /// As [`Client::connect`].
-    pub fn from_env() -> Result<Client, Error> {
-        let listed = env::var(NODES_VARIABLE).unwrap_or_default();
-        let nodes: Vec<_> = listed.split([',', ';']).map(str::trim).filter(|node| !node.is_empty()).collect();
-        let nodes = if nodes.is_empty() { &NODES_DEFAULT[..] } else { &nodes };
-        Client::builder(nodes).from_env()?.connect().map_err(|error| error.about("nodes", NODES_VARIABLE))
     }
 
     /// A client over a connection that was made elsewhere: through TLS, a Unix socket, or inside of this process. It asks whoever

@@ -10,7 +10,7 @@ use crate::{
     client::Client,
     clock::{End, SleepAwareInstant},
     error::{Error, Violation},
-    permit::{lease::LEASE_DEFAULT, release::Released},
+    permit::{lease::LEASE_DEFAULT, released::Released},
     transport::attempt::{self, Answered, Failed, Repeat, RetryBudget, Try},
 };
 

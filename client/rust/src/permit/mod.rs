@@ -5,6 +5,7 @@ mod grant;
 pub(crate) mod kept_result;
 pub(crate) mod lease;
 pub(crate) mod release;
+pub(crate) mod released;
 pub(crate) mod renew;
 pub(crate) mod slot_guard;
 
@@ -23,7 +24,7 @@ use crate::{
     clock::{End, SleepAwareInstant},
     duration::from_wire,
     error::Unusable,
-    permit::{lease::Lease, release::Release},
+    permit::lease::Lease,
 };
 
 /// The right to make one call to a vendor.
@@ -189,15 +190,6 @@ impl Permit {
             Some(lease) => lease.lost().await,
             None => std::future::pending().await,
         }
-    }
-
-    /// Ends the permit: its slots are free at once. Say how the call went, then await. A release that is never awaited drops the permit, which
-    /// frees its slots.
-    pub fn release(self) -> Release {
-        self.grant.stop_renewing();
-        // A release that is never awaited frees the slots all the same.
-        *self.grant.on_drop.lock() = OnDrop::Release;
-        Release::of_permit(self.grant.client.clone(), self)
     }
 
     /// Leaves the permit to somebody else, who renews and releases it by its id. Nothing is renewed or released here.

@@ -8,27 +8,15 @@ use crate::{
     answer::{Answer, Spent},
     client::{self, Client},
     clock::End,
-    duration::{from_wire, to_wire},
+    duration::to_wire,
     error::Error,
-    feedback::Understood,
     permit::{
         Permit,
         ending::{self, Ending},
+        grant::OnDrop,
+        released::Released,
     },
 };
-
-/// What became of a release.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Released {
-    /// How long the permit was held, from grant to release, by the server's clock; 0 when an earlier try had ended it.
-    pub held_for: Duration,
-    /// What was understood of the vendor's answer. None: none was given, or an earlier try had ended the permit; then a
-    /// [report](Client::report) with the permit's id tells it.
-    pub understood: Option<Understood>,
-    /// A try before the one that was answered may have ended the permit: what that one was answered is lost.
-    pub(crate) ended_before: bool,
-}
 
 /// Ends a permit; await it for how long the permit was held.
 ///
@@ -56,6 +44,17 @@ impl Client {
     }
 }
 
+impl Permit {
+    /// Ends the permit: its slots are free at once. Say how the call went, then await. A release that is never awaited drops the permit, which
+    /// frees its slots.
+    pub fn release(self) -> Release {
+        self.grant.stop_renewing();
+        // A release that is never awaited frees the slots all the same.
+        *self.grant.on_drop.lock() = OnDrop::Release;
+        Release::of_permit(self.grant.client.clone(), self)
+    }
+}
+
 impl Release {
     pub(crate) fn of_id(client: Client, permit_id: String) -> Release {
         let request = v1::ReleasePermitRequest { permit_id, ..Default::default() };
@@ -69,7 +68,7 @@ impl Release {
         }
     }
 
-    pub(crate) fn of_permit(client: Client, permit: Permit) -> Release {
+    fn of_permit(client: Client, permit: Permit) -> Release {
         let release = Release::of_id(client, permit.id().to_owned()).holding_until(permit.held_until());
         Release { permit: Some(permit), ..release }
     }
@@ -178,15 +177,5 @@ impl IntoFuture for Release {
 
     fn into_future(self) -> client::ResponseFuture<Duration> {
         Box::pin(async move { Ok(self.send().await?.held_for) })
-    }
-}
-
-impl From<v1::ReleasePermitResponse> for Released {
-    fn from(response: v1::ReleasePermitResponse) -> Released {
-        Released {
-            held_for: response.held_for.map(from_wire).unwrap_or_default(),
-            understood: response.understood.map(Understood::from),
-            ended_before: false,
-        }
     }
 }

@@ -4,36 +4,22 @@ mod progress;
 mod queue;
 mod run;
 
-use std::{
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
+use std::{pin::Pin, time::Duration};
 
 use tokio::sync::watch;
-use tokio_stream::Stream;
 
 pub use self::progress::{DeadLetter, Failure, Progress};
-use self::run::Run;
 use crate::{
     acquire::request::Acquire,
     call::{IntoAcquire, Limiter, Observe},
     debug::debug,
-    error::Error,
-    permit::Permit,
 };
 
 /// Calls under way at once if nobody says otherwise.
 const CONCURRENCY_DEFAULT: usize = 32;
 
-/// Calls under way at once, at most.
-const CONCURRENCY_MAX: usize = 10_000;
-
 /// Tasks that are taken from the stream before there is a place for them if nobody says otherwise.
 const LOOK_AHEAD_DEFAULT: usize = 1_000;
-
-/// Of so many places one is kept for tasks of high priority, where tasks have priorities of their own.
-const URGENT_SHARE: usize = 8;
 
 /// Drains a stream of tasks: each is a [call](Limiter::call) with a permit of its own, so many at once, tried again as the limiter
 /// says. What fails for good goes to a sink, and how far it is can be seen at any time.
@@ -155,35 +141,6 @@ where
     /// How far it is, while it runs.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
-    }
-
-    /// Drains the stream. `work` makes the call of a task, once for each try; what it gives back counts as done if the vendor
-    /// answered with a status below 400, and does not mean a limit with that as Shopify does
-    /// ([`CallError::Limited`](crate::CallError::Limited)).
-    ///
-    /// Where all tasks ask for the same permit, and the cluster says that there can be none, such as for a resource that does not exist, no
-    /// more tasks begin, and those that were taken are handed back as by [`until`](Pipeline::until). The same happens when the client is closed.
-    ///
-    /// Dropping the future stops all calls. Slots that they hold are free when their leases end, unless the limiter
-    /// [says otherwise](Limiter::unanswered).
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] for a concurrency or a look-ahead out of range, and why no task can have a permit. What becomes of single tasks
-    /// is no error of the pipeline's.
-    pub async fn run<V, W, F>(self, tasks: impl Stream<Item = T> + Send, work: W) -> Result<Progress, Error>
-    where
-        V: Observe + Send + 'static,
-        W: Fn(Arc<Permit>, Arc<T>) -> F + Send + Sync + 'static,
-        F: Future<Output = Result<V, E>> + Send + 'static,
-    {
-        if !(1..=CONCURRENCY_MAX).contains(&self.concurrency) {
-            let problem = format!("must be 1 to {CONCURRENCY_MAX}, not {}", self.concurrency);
-            return Err(Error::invalid("concurrency", problem));
-        }
-        if self.look_ahead == 0 {
-            return Err(Error::invalid("look_ahead", "must be 1 or more, not 0"));
-        }
-        Run::new(self, work).drain(pin!(tasks)).await
     }
 }
 

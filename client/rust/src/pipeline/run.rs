@@ -17,7 +17,8 @@ use tokio_stream::{Stream, StreamExt};
 use tollgate_proto::v1::ReportWorkRequest;
 
 use super::{
-    DeadLetter, Failure, Pipeline, Progress, URGENT_SHARE,
+    Pipeline,
+    progress::{DeadLetter, Failure, Progress},
     queue::{Queue, Queued, Urgency},
 };
 use crate::{
@@ -27,8 +28,49 @@ use crate::{
     work_report,
 };
 
+/// Calls under way at once, at most.
+const CONCURRENCY_MAX: usize = 10_000;
+
+/// Of so many places one is kept for tasks of high priority, where tasks have priorities of their own.
+const URGENT_SHARE: usize = 8;
+
+impl<T, E> Pipeline<T, E>
+where
+    T: Send + Sync + 'static,
+    E: Observe + Send + 'static,
+{
+    /// Drains the stream. `work` makes the call of a task, once for each try; what it gives back counts as done if the vendor
+    /// answered with a status below 400, and does not mean a limit with that as Shopify does
+    /// ([`CallError::Limited`](crate::CallError::Limited)).
+    ///
+    /// Where all tasks ask for the same permit, and the cluster says that there can be none, such as for a resource that does not exist, no
+    /// more tasks begin, and those that were taken are handed back as by [`until`](Pipeline::until). The same happens when the client is closed.
+    ///
+    /// Dropping the future stops all calls. Slots that they hold are free when their leases end, unless the limiter
+    /// [says otherwise](crate::Limiter::unanswered).
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a concurrency or a look-ahead out of range, and why no task can have a permit. What becomes of single tasks
+    /// is no error of the pipeline's.
+    pub async fn run<V, W, F>(self, tasks: impl Stream<Item = T> + Send, work: W) -> Result<Progress, Error>
+    where
+        V: Observe + Send + 'static,
+        W: Fn(Arc<Permit>, Arc<T>) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<V, E>> + Send + 'static,
+    {
+        if !(1..=CONCURRENCY_MAX).contains(&self.concurrency) {
+            let problem = format!("must be 1 to {CONCURRENCY_MAX}, not {}", self.concurrency);
+            return Err(Error::invalid("concurrency", problem));
+        }
+        if self.look_ahead == 0 {
+            return Err(Error::invalid("look_ahead", "must be 1 or more, not 0"));
+        }
+        Run::new(self, work).drain(pin!(tasks)).await
+    }
+}
+
 /// A pipeline at work.
-pub(super) struct Run<T, E, W> {
+struct Run<T, E, W> {
     pipeline: Pipeline<T, E>,
     work: Arc<W>,
     queue: Queue<T>,
@@ -56,7 +98,7 @@ where
     T: Send + Sync + 'static,
     E: Observe + Send + 'static,
 {
-    pub(super) fn new(mut pipeline: Pipeline<T, E>, work: W) -> Run<T, E, W> {
+    fn new(mut pipeline: Pipeline<T, E>, work: W) -> Run<T, E, W> {
         let stopped = watch::Sender::default();
         pipeline.limiter = pipeline.limiter.stopped_by(stopped.subscribe());
         Run {
@@ -72,10 +114,7 @@ where
         }
     }
 
-    pub(super) async fn drain<V, F>(
-        mut self,
-        mut tasks: Pin<&mut impl Stream<Item = T>>,
-    ) -> Result<Progress, Error>
+    async fn drain<V, F>(mut self, mut tasks: Pin<&mut impl Stream<Item = T>>) -> Result<Progress, Error>
     where
         V: Observe + Send + 'static,
         W: Fn(Arc<Permit>, Arc<T>) -> F + Send + Sync + 'static,

@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::task::AbortHandle;
+use tokio::{runtime::Handle, task::AbortHandle};
 use tollgate_proto::v1::{AcquirePermitRequest, Outcome};
 
-use super::Shared;
 use crate::{
     clock::{End, SleepAwareInstant},
     error::Unusable,
@@ -84,16 +83,19 @@ impl Drop for Timer {
 }
 
 impl Chunk {
-    /// A chunk that ends after `hold`, or as soon as the permit may be dispatched no more.
-    pub(super) fn new(permit: Permit, size: u64, hold: Duration, of: &Arc<Shared>) -> Chunk {
+    /// A chunk that expires after `hold`, or when its permit may no longer be dispatched. Then `on_expiry` runs on `runtime`.
+    pub(super) fn new(
+        permit: Permit,
+        size: u64,
+        hold: Duration,
+        runtime: &Handle,
+        on_expiry: impl FnOnce() + Send + 'static,
+    ) -> Chunk {
         let source = Arc::new(Source::new(&permit, hold));
         let usable_until = source.usable_until;
-        let shared = Arc::downgrade(of);
-        let end = of.unit.client.runtimes().asking.spawn(async move {
+        let end = runtime.spawn(async move {
             usable_until.reached().await;
-            if let Some(shared) = shared.upgrade() {
-                shared.end_chunk_if(Chunk::is_over);
-            }
+            on_expiry();
         });
         Chunk { permit, source, size, left: size, _end: Timer(end.abort_handle()) }
     }

@@ -227,7 +227,12 @@ impl Shared {
 
     async fn stock_up(self: &Arc<Shared>, permit: Permit, size: u64) -> Result<(), Error> {
         let (permit, most) = self.divisible(permit).await?;
-        let chunk = Chunk::new(permit, size, self.bounds.hold, self);
+        let (shared, runtime) = (Arc::downgrade(self), &self.unit.client.runtimes().asking);
+        let chunk = Chunk::new(permit, size, self.bounds.hold, runtime, move || {
+            if let Some(shared) = shared.upgrade() {
+                shared.end_chunk_if(Chunk::is_over);
+            }
+        });
         let mut stock = self.stock.lock();
         stock.sizing.bound(most);
         stock.chunk = Some(chunk);

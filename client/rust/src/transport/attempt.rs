@@ -11,21 +11,18 @@ use crate::{
     duration::jitter,
     error::Error,
     transport::{
-        connections::{Purpose, SIGN_OF_LIFE},
+        connections::SIGN_OF_LIFE,
         fault::{Fault, Verdict},
         http1::seats::{POLL, Waiter},
         link::Link,
         nodes::{Node, Nodes},
+        purpose::Purpose,
+        timeouts::TRY_TIMEOUT,
     },
 };
 
 /// The longest deadline; a longer one is shortened to it.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(3_600);
-
-/// How long one of several tries may take, besides what it may wait for its turn. A node without a leader says so within
-/// 2 s; one that is silent for longer hangs, and another one is asked. While a call waits, it is the connection that is
-/// probed for whether the node still lives.
-pub(crate) const TRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits between tries: the first failover is quick, a long outage is not made worse. The jitter is only ever added.
 pub(crate) const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()

@@ -9,11 +9,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::{
     error::Error,
     runtimes::Runtimes,
-    transport::{link::Link, network::Network, route::Route},
+    transport::{link::Link, network::Network, purpose::Purpose, route::Route, timeouts::CONNECT_TIMEOUT},
 };
-
-/// How long a connection may take to be made.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a connection is probed, and how long the answer may take: a machine that vanished, or a firewall that has forgotten the
 /// connection while it was idle, is noticed within their sum.
@@ -29,18 +26,6 @@ const CALLS_MAX: usize = 16_384;
 /// frames of less than 256 bytes, by what they lack, and h2 takes more of these for a flood and closes the connection
 /// (RUSTSEC-2026-0258). An answer that crosses a cancellation is never paid back (h2 0.4.20), so this lasts for millions.
 const WINDOW: u32 = 1 << 30;
-
-/// What a call is for. Each purpose has a connection of its own, because a node takes only so many calls at once from one: what is given back
-/// must never wait behind those who wait for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// A request that the node may hold until it is its turn.
-    Wait,
-    /// A request that is decided at once.
-    Ask,
-    /// A release, a renewal, a report, and all else.
-    Return,
-}
 
 /// The connections to one node. Each is made when it is first needed.
 pub(crate) struct Connections {
@@ -95,7 +80,7 @@ impl Connections {
             Purpose::Return => &self.returning,
         };
         match &self.route {
-            Some(route) => route.link(channel, purpose),
+            Some(route) => Link::over(route, channel, purpose),
             None => Link::Http2(channel.clone()),
         }
     }

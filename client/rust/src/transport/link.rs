@@ -17,7 +17,7 @@ use tonic::{
     transport::{Channel, channel::ResponseFuture},
 };
 
-use crate::transport::{connections::Purpose, fault::STREAM_NEEDS_HTTP2, route::Route};
+use crate::transport::{fault::STREAM_NEEDS_HTTP2, purpose::Purpose, route::Route};
 
 /// The way of one try to a node.
 pub(crate) enum Link {
@@ -30,6 +30,17 @@ pub(crate) enum Link {
 }
 
 impl Link {
+    /// The link for the next try, by what is known about the route. `channel` is the node's HTTP/2 channel.
+    pub(super) fn over(route: &Arc<Route>, channel: &Channel, purpose: Purpose) -> Link {
+        if route.is_http2() {
+            Link::Http2(channel.clone())
+        } else if route.is_http1() {
+            Link::Http1(route.clone(), purpose)
+        } else {
+            Link::Untried(channel.clone(), route.clone())
+        }
+    }
+
     /// Whether a call takes a connection of its own.
     pub(crate) fn is_http1(&self) -> bool {
         matches!(self, Link::Http1(..))

@@ -9,6 +9,8 @@ mod link;
 mod network;
 pub(crate) mod nodes;
 mod probe;
+pub(crate) mod purpose;
 mod route;
 pub(crate) mod security;
 mod silence;
+pub(crate) mod timeouts;

@@ -15,10 +15,11 @@ use crate::{
     error::Error,
     runtimes::Runtimes,
     transport::{
-        connections::{Connections, Purpose},
+        connections::Connections,
         fault::Fault,
         link::Link,
         network::Network,
+        purpose::Purpose,
         security::Security,
         silence::{GREET_AFTER, Silence},
     },

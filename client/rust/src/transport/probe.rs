@@ -14,9 +14,9 @@ use tonic::{
 };
 
 use crate::transport::{
-    attempt::TRY_TIMEOUT,
-    connections::Purpose,
     http1::{Http1, is_transient},
+    purpose::Purpose,
+    timeouts::TRY_TIMEOUT,
 };
 
 /// What h2, tonic and rustls say when the other side does not speak HTTP/2. Their texts are all that there is of them.

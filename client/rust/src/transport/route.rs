@@ -22,12 +22,12 @@ use tonic::{
 };
 
 use crate::transport::{
-    connections::{CONNECT_TIMEOUT, Purpose},
     first_call,
     http1::is_from_node,
-    link::Link,
     network::{Network, Reach},
     probe::{self, Http2Outcome, root_cause},
+    purpose::Purpose,
+    timeouts::CONNECT_TIMEOUT,
 };
 
 /// How long a failed call waits for the probes when the node may just be down. It has other nodes to try. One that took longer to
@@ -58,15 +58,6 @@ impl Route {
     pub(super) fn new(endpoint: Endpoint, network: Arc<Network>) -> Route {
         let (version, searching, unreachable, proxy_failure) = Default::default();
         Route { endpoint, network, version, searching, unreachable, proxy_failure }
-    }
-
-    /// The way for the next try. `channel` is that of HTTP/2.
-    pub(super) fn link(self: &Arc<Route>, channel: &Channel, purpose: Purpose) -> Link {
-        match self.version.get() {
-            Some(Version::Http2) => Link::Http2(channel.clone()),
-            _ if self.is_http1() => Link::Http1(self.clone(), purpose),
-            _ => Link::Untried(channel.clone(), self.clone()),
-        }
     }
 
     pub(super) async fn call_over_http1(
@@ -115,7 +106,11 @@ impl Route {
         })
     }
 
-    fn is_http1(&self) -> bool {
+    pub(super) fn is_http2(&self) -> bool {
+        self.version.get() == Some(&Version::Http2)
+    }
+
+    pub(super) fn is_http1(&self) -> bool {
         self.version.get() == Some(&Version::Http1) || self.network.uses_proxy(self.endpoint.uri())
     }
 

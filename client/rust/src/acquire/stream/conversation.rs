@@ -16,16 +16,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tollgate_proto::v1::{self, Outcome, permit_service_client::PermitServiceClient, stream_answer::Answer};
 use tonic::{Request, Status};
 
-use super::{is_own, open_call::OpenCall};
+use super::open_call::{OpenCall, is_own};
 use crate::{
     acquire::{decide::received, give_back},
     client::Client,
     duration::jitter,
     transport::{
-        attempt::{BACKOFF, TRY_TIMEOUT, note},
-        connections::Purpose,
+        attempt::{BACKOFF, note},
         fault::{Fault, Verdict},
         nodes::Node,
+        purpose::Purpose,
+        timeouts::TRY_TIMEOUT,
     },
 };
 

@@ -19,7 +19,7 @@ use tokio::{
 
 use self::{
     conversation::{Conversation, Event},
-    open_call::OpenCall,
+    open_call::{OpenCall, number},
 };
 use crate::{
     acquire::{ask, coalesced::Coalesced, decide::Decide, request::Acquire},
@@ -126,16 +126,6 @@ impl Decide for PermitStream {
             }),
         }
     }
-}
-
-/// The number of the n-th request on its stream. It rises with n, and tells whether the request id was made here.
-fn number(n: u64, own_id: bool) -> u64 {
-    (n << 1) | u64::from(own_id)
-}
-
-/// Whether nobody else can know the request id of the request with this number.
-fn is_own(number: u64) -> bool {
-    number & 1 == 1
 }
 
 /// The place of a request that is not decided; it is given up with this.

@@ -75,3 +75,13 @@ impl OpenCall {
         let _ = self.reply.send(Err(error));
     }
 }
+
+/// The number of the n-th request on its stream. It rises with n, and tells whether the request id was made here.
+pub(super) fn number(n: u64, own_id: bool) -> u64 {
+    (n << 1) | u64::from(own_id)
+}
+
+/// Whether nobody else can know the request id of the request with this number.
+pub(super) fn is_own(number: u64) -> bool {
+    number & 1 == 1
+}

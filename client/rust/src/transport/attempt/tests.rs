@@ -9,7 +9,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 use super::*;
 use crate::{
     runtimes::Runtimes,
-    transport::{connections::Purpose, security::Security},
+    transport::{purpose::Purpose, security::Security},
     v1::{AcquirePermitRequest, permit_service_client::PermitServiceClient},
 };
 

@@ -25,7 +25,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 use tokio_util::either::Either;
 use tonic::codegen::{BoxFuture, Service, StdError};
 
-use crate::transport::{connections::CONNECT_TIMEOUT, security::Security};
+use crate::transport::{security::Security, timeouts::CONNECT_TIMEOUT};
 
 /// How long a connection may take with its tunnel and its handshake. It is less than a try has, so the caller learns that nothing was sent.
 const READY_TIMEOUT: Duration = Duration::from_millis(2_500);

@@ -21,7 +21,7 @@ pub(crate) use self::connect::{is_from_node, is_transient};
 use self::connector::Connector;
 use crate::{
     runtimes::Runtimes,
-    transport::{connections::Purpose, security::Security},
+    transport::{purpose::Purpose, security::Security},
 };
 
 /// How long an unused connection is kept. Load balancers close theirs after 50 s or more, and a request that crosses that is lost.

@@ -16,9 +16,9 @@ use tokio::{
 use tollgate_proto::v1::AcquirePermitRequest;
 
 use crate::{
-    client::lines::kind,
     keyed_semaphore::{KeyedSemaphore, Ticket},
-    transport::connections::Purpose,
+    request_kind::kind,
+    transport::purpose::Purpose,
 };
 
 /// How long a node may hold one try.

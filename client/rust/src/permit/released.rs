@@ -1,0 +1,30 @@
+//! The result of a release.
+
+use std::time::Duration;
+
+use tollgate_proto::v1;
+
+use crate::{duration::from_wire, feedback::Understood};
+
+/// The result of a release.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Released {
+    /// How long the permit was held, from grant to release, by the server's clock. 0 if an earlier try had ended it.
+    pub held_for: Duration,
+    /// How the cluster read the vendor's answer. `None` if you gave no answer, or if an earlier try had ended the permit; in that case,
+    /// a [report](crate::Client::report) with the permit's id returns it.
+    pub understood: Option<Understood>,
+    /// An earlier try may have ended the permit, and its response is lost.
+    pub(crate) ended_before: bool,
+}
+
+impl From<v1::ReleasePermitResponse> for Released {
+    fn from(response: v1::ReleasePermitResponse) -> Released {
+        Released {
+            held_for: response.held_for.map(from_wire).unwrap_or_default(),
+            understood: response.understood.map(Understood::from),
+            ended_before: false,
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The kinds of call that must not wait behind each other.
+
+/// What a call is for. A node takes only so many calls at once on one connection, so each purpose has its own: a release must never
+/// wait behind the requests that wait for its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A request that may wait in the cluster's queue.
+    Wait,
+    /// A request that is decided at once.
+    Ask,
+    /// A release, a renewal, a report, or any other call.
+    Return,
+}
