@@ -1,19 +1,7 @@
-// What the parts of a client share.
-import type { Caller } from "./cluster/caller.js";
-import type { Holdings } from "./holdings.js";
-import type { Lifetime } from "./lifetime.js";
-import type { Admission } from "./permit/admission.js";
-import type { UnheardRequests } from "./permit/unheard.js";
+// The parts of a client that calls, batches and pipelines use.
+import type { PermitContext } from "./permit/context.js";
 import type { UnreportedWork } from "./unreported-work.js";
 
-export interface Context {
-  /** By resource. */
-  admissions: Map<string, Admission>;
-  caller: Caller;
-  /** The time that all tries have together, besides the wait. */
-  deadline: number;
-  holdings: Holdings;
-  lifetime: Lifetime;
-  unheard: UnheardRequests;
+export interface Context extends PermitContext {
   unreportedWork: UnreportedWork;
 }

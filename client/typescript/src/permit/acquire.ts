@@ -1,10 +1,10 @@
 // From a request to its permit, to the result of another's call, or to the denial.
 import { anyOf } from "../abort.js";
 import { now } from "../clock.js";
-import type { Context } from "../context.js";
 import { TollgateError } from "../errors.js";
 import { beginning } from "../event-loop.js";
 import { Asking, type SharedResult } from "./asking.js";
+import type { PermitContext } from "./context.js";
 import { Permit } from "./permit.js";
 import { type PermitOptions, toAcquireRequest } from "./request.js";
 
@@ -12,7 +12,7 @@ import { type PermitOptions, toAcquireRequest } from "./request.js";
 const WAIT_MAX = 3_590_000;
 
 /** Asks for a permit that can be used now. */
-export async function acquire(context: Context, resource: string, options: PermitOptions): Promise<Permit> {
+export async function acquire(context: PermitContext, resource: string, options: PermitOptions): Promise<Permit> {
   const decision = await acquireOrShare(context, resource, options);
   if (decision instanceof Permit) return decision;
   throw new TollgateError("INTERNAL", "the cluster answered a request for a permit with a result");
@@ -20,7 +20,7 @@ export async function acquire(context: Context, resource: string, options: Permi
 
 /** The same for a call that another may be making, which `coalesceKey` names. */
 export async function acquireOrShare(
-  context: Context,
+  context: PermitContext,
   resource: string,
   options: PermitOptions,
   coalesceKey?: string,

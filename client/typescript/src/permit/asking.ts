@@ -2,12 +2,12 @@
 import { sleep } from "../abort.js";
 import { isGiven } from "../check.js";
 import { now, safe } from "../clock.js";
-import type { Context } from "../context.js";
 import { TollgateError } from "../errors.js";
 import { blockedFor, ownTurn } from "../event-loop.js";
 import { warn } from "../log.js";
 import { type AcquireResponse, denied, fromBase64, fromDuration, toDuration } from "../wire.js";
 import { type Admission, admissionOf } from "./admission.js";
+import type { PermitContext } from "./context.js";
 import { toWireOutcome } from "./outcome.js";
 import { Permit } from "./permit.js";
 import { release } from "./release.js";
@@ -31,7 +31,7 @@ export interface SharedResult {
 }
 
 export class Asking {
-  readonly #context: Context;
+  readonly #context: PermitContext;
   readonly #request: AcquireRequest;
   readonly #options: PermitOptions;
   /** How long it may wait; undefined: not at all. */
@@ -44,7 +44,7 @@ export class Asking {
   #wasReplayed = false;
 
   constructor(
-    context: Context,
+    context: PermitContext,
     request: AcquireRequest,
     options: PermitOptions,
     maxWait: number,

@@ -1,0 +1,17 @@
+// The parts of a client that a request for a permit uses.
+import type { Caller } from "../cluster/caller.js";
+import type { Holdings } from "../holdings.js";
+import type { Lifetime } from "../lifetime.js";
+import type { Admission } from "./admission.js";
+import type { UnheardRequests } from "./unheard.js";
+
+export interface PermitContext {
+  /** By resource. */
+  admissions: Map<string, Admission>;
+  caller: Caller;
+  /** How long all tries may take together, not counting the wait in the queue. */
+  deadline: number;
+  holdings: Holdings;
+  lifetime: Lifetime;
+  unheard: UnheardRequests;
+}
