@@ -1,9 +1,10 @@
 """Compares Tollgate with throttlecrab, Redis and etcd. The systems take turns, a second each, with the same concurrency."""
 
-import shutil
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from statistics import median
+from tempfile import TemporaryDirectory
 
 import h2load
 import systems
@@ -21,14 +22,12 @@ TARGETS = {"throttlecrab": 0.8}
 def compare(server: Server, rounds: int) -> int:
     if not h2load.PROGRAM:
         raise InvalidRun(h2load.MISSING)
-    directory = server.data_dir.with_name("peers")
-    shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir(parents=True)
-    with ExitStack() as stack:
+    server.data_dir.parent.mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory(dir=server.data_dir.parent) as directory, ExitStack() as stack:
         running = {"Tollgate": systems.tollgate(stack, server)}
         for name, start in PEERS.items():
             try:
-                running[name] = start(stack, directory.resolve())
+                running[name] = start(stack, Path(directory).resolve())
             except (Unavailable, InvalidRun, OSError) as error:
                 print(f"{name} is left out: {error}\n")
         sides = [partial(with_retries, name, partial(turn, system)) for name, system in running.items()]

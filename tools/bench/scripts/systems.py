@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeVar
 from cluster import Server
 from figures import InvalidRun
 from h2load import CONNECTIONS, IN_FLIGHT, Method, acquire_permit, field, metric
-from install import find, from_conda_forge, throttlecrab_from_crates_io
+from install import PEERS, find, from_conda_forge, throttlecrab_from_crates_io
 from machine import run, stopping
 
 T = TypeVar("T")
@@ -45,11 +45,11 @@ def tollgate(stack: ExitStack, server: Server) -> System:
     return System("three nodes, quorum and fsync", cluster.pids[cluster.leader()["id"]], lambda: (method.load(), 1))
 
 
-def throttlecrab(stack: ExitStack, directory: Path) -> System:
+def throttlecrab(stack: ExitStack, _directory: Path) -> System:
     program = find("throttlecrab-server", throttlecrab_from_crates_io)
     grpc, http = free_ports(2)
     listen = ["--grpc", "--grpc-host=127.0.0.1", f"--grpc-port={grpc}", "--http", "--http-host=127.0.0.1", f"--http-port={http}"]
-    pid = start(stack, directory / "throttlecrab.log", program, *listen, "--log-level=warn")
+    pid = start(stack, program, *listen, "--log-level=warn")
 
     def allowed() -> float:
         return metric(f"127.0.0.1:{http}", "throttlecrab_requests_allowed")
@@ -66,7 +66,7 @@ def redis(stack: ExitStack, directory: Path) -> System:
     cli, benchmark = program.with_name("redis-cli"), program.with_name("redis-benchmark")
     (port,) = free_ports(1)
     durable = ["--dir", directory, "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-    pid = start(stack, directory / "redis.log", program, "--bind", "127.0.0.1", "--port", port, *durable)
+    pid = start(stack, program, "--bind", "127.0.0.1", "--port", port, *durable)
     script = when_ready(lambda: run(cli, "-p", port, "SCRIPT", "LOAD", TOKEN_BUCKET).strip())
     rate = 10_000.0
 
@@ -98,7 +98,7 @@ def etcd(stack: ExitStack, directory: Path) -> System:
         options = [f"--name={name}", f"--data-dir={directory / name}", f"--initial-cluster={members}"]
         options += [f"--{flag}-client-urls=http://{client}" for flag in ("listen", "advertise")]
         options += [f"--{flag}-peer-urls=http://{peer}" for flag in ("listen", "initial-advertise")]
-        pids[client] = start(stack, directory / f"{name}.log", program, *options)
+        pids[client] = start(stack, program, *options)
 
     def find_leader() -> str:
         for client in clients:
@@ -112,8 +112,10 @@ def etcd(stack: ExitStack, directory: Path) -> System:
     return System("three members, quorum and fsync, a plain `Put`", pids[leader], lambda: (method.load(), 1))
 
 
-def start(stack: ExitStack, log: Path, *command: object) -> int:
-    with log.open("w") as file:
+def start(stack: ExitStack, *command: object) -> int:
+    """Starts a server that ends with the stack. Its log is in target/peers."""
+    PEERS.mkdir(parents=True, exist_ok=True)
+    with (PEERS / f"{Path(str(command[0])).name}.log").open("a") as file:
         process = subprocess.Popen([str(word) for word in command], stdout=file, stderr=file)
     return stack.enter_context(stopping(process)).pid
 
