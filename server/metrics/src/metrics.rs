@@ -164,7 +164,7 @@ impl Metrics {
         );
         registry.register(
             "grants_undelivered",
-            "Grants given back: nobody was left to receive them",
+            "Grants given back because their client had gone",
             m.grants_undelivered,
         );
         registry.register(

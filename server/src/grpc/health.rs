@@ -71,7 +71,7 @@ impl Health for Probe {
         let service = &request.get_ref().service;
         match self.status_of(service) {
             ServingStatus::ServiceUnknown => {
-                Err(Status::not_found("no such service; known are \"\", liveness, and those of the API"))
+                Err(Status::not_found("no such service; use \"\", liveness, or a service of the API"))
             }
             status => Ok(Response::new(HealthCheckResponse { status: status.into() })),
         }

@@ -127,13 +127,13 @@ class Refused(TollgateError):
 
 
 class Stopped(TollgateError):
-    """Whoever began it wants no more of it. It was not made, or not carried out, or may be made again."""
+    """The program cancelled the call. The vendor has not carried it out, or it is safe to repeat."""
 
     is_temporary = True
 
 
 class MadeBefore(TollgateError):
-    """Somebody else made this shared call, which must not be made twice, and nobody knows what came of it."""
+    """Another worker made this shared call, which must not be made twice, and its outcome is unknown."""
 
 
 def invalid(field: str, description: str) -> InvalidRequest:

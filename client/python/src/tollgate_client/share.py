@@ -91,7 +91,7 @@ def share(
             return done.value
         data = done.shared.data
         if data == OUTCOME_UNKNOWN:
-            raise MadeBefore(f"{request.coalesce_key!r} was begun before, and nobody knows what came of it")
+            raise MadeBefore(f"{request.coalesce_key!r} was started before, and its outcome is unknown")
         if not data.startswith(STORED):
             return json.loads(data)
         stored = None

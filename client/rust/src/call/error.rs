@@ -129,7 +129,7 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
             CallError::Limited { answer, tries } => write!(f, "refused for a limit, try {tries}: {answer}"),
             CallError::TimedOut { after, tries } => write!(f, "no answer within {after:?}, try {tries}"),
             CallError::MadeBefore => {
-                f.write_str("another one made the call, and nobody knows what came of it")
+                f.write_str("another worker made the call, and its outcome is unknown")
             }
             CallError::Stopped { tries: 0 } => f.write_str("stopped before it began"),
             CallError::Stopped { tries } => write!(f, "stopped before it was tried again, after {tries}"),

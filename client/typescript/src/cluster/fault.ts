@@ -70,7 +70,7 @@ const CURES: [RegExp, string][] = [
   ],
   [
     /^(DEPTH_ZERO_SELF_SIGNED_CERT|SELF_SIGNED_CERT_IN_CHAIN|UNABLE_TO_\w+|CERT_\w+)$/,
-    "nobody that this program trusts has signed its certificate: set TOLLGATE_CA to the file with the nodes' authorities, and NODE_EXTRA_CA_CERTS as well where Node is older than 20.16",
+    "its certificate is not signed by a trusted authority: set TOLLGATE_CA to the file with the nodes' authorities, and NODE_EXTRA_CA_CERTS as well where Node is older than 20.16",
   ],
   [
     /^HPE_/,

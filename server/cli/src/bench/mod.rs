@@ -25,12 +25,11 @@ Examples:
   tollgate bench --target leader,traced                 what traces cost, where the nodes send them to a collector
   tollgate bench stream --limits 4 --resources 10000 --zipf 1
 
-NOT ON A CLUSTER THAT WORKERS USE: it takes all that the leader can do, and pushes out the request ids and permits that the cluster \
-remembers. A worker's retry may then be granted a second time, and refunds are lost.
+DO NOT RUN THIS ON A CLUSTER THAT WORKERS USE. It saturates the leader, and pushes out the request ids and permits that the cluster \
+remembers. A worker's retry may then be granted twice, and refunds are lost.
 
-It makes resources named bench-…, and removes them when it ends, unless it is killed with -9; `tollgate resource list --prefix bench-` \
-shows what is left. It runs on one thread. It exits with 0 also where calls failed: scripts look at `errors` and `leader_changed` of \
---output json.";
+The command creates resources named bench-… and removes them at the end. After kill -9, find them with `tollgate resource list --prefix \
+bench-`. It uses one thread. It exits with 0 even if calls failed, so scripts should check `errors` and `leader_changed` in --output json.";
 
 pub async fn run(remote: &Remote, args: Args) -> Result<ExitCode, Failure> {
     let plan = args.plan()?;

@@ -13,7 +13,7 @@ Settings of a step:
   cost=NUMBER              the cost of one call [default: the operation's cost]
   amount=DIMENSION=NUMBER  its use of a dimension; can be repeated
   key=NAME                 the credential to use [default: all]
-  takes=DURATION           how long a call holds its slot [default: 1s]
+  takes=DURATION           how long a call takes; it matters for slots and short windows [default: 1s]
 
 Example:
   tollgate plan --records 50000 --consumer crm-sync --step hubspot/acme:search --step salesforce/acme,batch=200,takes=2s

@@ -38,7 +38,7 @@ pub fn show(preset: &Preset, plan: &Plan) -> String {
         format!("source      {}", provenance.source),
         match provenance.verified_on {
             Some(date) => format!("verified on {date}"),
-            None => "verified    never: nobody has compared the figures with the source".to_owned(),
+            None => "verified    never: the figures were not compared with the source".to_owned(),
         },
         format!("confidence  {}", provenance.confidence),
     ];

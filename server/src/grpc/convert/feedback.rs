@@ -20,7 +20,7 @@ pub fn check(
     presets: &Presets,
 ) {
     if feedback.status == 0 && given.is_none() {
-        fields.reject("feedback.status", "is required, unless the outcome is told");
+        fields.reject("feedback.status", "is required, unless you set the outcome");
     }
     if !feedback.vendor.is_empty()
         && let Err(problem) = presets.select(&feedback.vendor)
@@ -49,7 +49,7 @@ pub fn report(
     let subject = fields.name("subject", Label::new(&visible(&request.subject)));
     let given = outcome(&mut fields, request.outcome);
     match &request.feedback {
-        None if given.is_none() => fields.reject("feedback", "is required, unless the outcome is told"),
+        None if given.is_none() => fields.reject("feedback", "is required, unless you set the outcome"),
         None => {}
         Some(feedback) => check(&mut fields, feedback, given, context.presets),
     }

@@ -56,7 +56,7 @@ pub fn routes() -> Router<SharedState> {
 /// The answer at an address that has other methods.
 pub async fn no_such_method(request: Request) -> Error {
     let (method, path) = (request.method(), request.uri().path());
-    Error::wrong_method(&format!("there is no {method} at {path}: /openapi.json lists what there is"))
+    Error::wrong_method(&format!("there is no {method} at {path}: /openapi.json lists all routes"))
 }
 
 /// A response of JSON.

@@ -179,7 +179,7 @@ class Grant:
         try:
             return await self.report(observation)
         except TollgateError as error:
-            seldom.warn("untold", "the cluster was not told what %s answered: %s", self.resource, error)
+            seldom.warn("untold", "cannot report what %s answered: %s", self.resource, error)
             return None
 
     async def report(self, observation: Observation) -> Understood | None:

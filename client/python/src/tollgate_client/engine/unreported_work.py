@@ -61,4 +61,4 @@ class UnreportedWork:
         except TollgateError as error:
             # A cluster that is too old to know of it gives no reason.
             if error.reason:
-                log.warning("the cluster was not told what became of work for %s: %s", resource, error)
+                log.warning("cannot report the results of work for %s: %s", resource, error)
