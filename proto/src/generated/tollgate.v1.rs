@@ -2039,7 +2039,8 @@ pub struct Resource {
     #[prost(string, repeated, tag = "19")]
     pub known_operations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// What to do if a request names an unknown operation, such as the typo `serach`, which a limit on `search` would not
-    /// count. Default: UNKNOWN_OPERATIONS_REPORT if known_operations is set, otherwise UNKNOWN_OPERATIONS_ACCEPT.
+    /// count. Default: UNKNOWN_OPERATIONS_REPORT if known_operations is set, otherwise UNKNOWN_OPERATIONS_ACCEPT. Presets
+    /// whose limits all name operations, such as `slack`, set UNKNOWN_OPERATIONS_REPORT.
     #[prost(enumeration = "UnknownOperations", tag = "20")]
     pub unknown_operations: i32,
     /// Set by the server: groups of calls that must wait because the vendor refused similar calls. Lists at most the 32
