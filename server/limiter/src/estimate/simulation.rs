@@ -1,9 +1,9 @@
 //! Simulates the work on a copy of its resource.
 //!
 //! At each moment as many calls are granted as possible, beginning with the groups that are furthest behind.
-//! When none can be granted, time jumps to the first moment at which a chunk of some group can. Where limits
-//! free evenly, nothing is lost by that. Where one does and another frees only much later, the part that the
-//! second lets through until then is granted first.
+//! When none can be granted, time jumps to the first moment at which a chunk of some group can. That loses
+//! nothing where limits free evenly. Where a part of the chunk is free much sooner than the rest, time jumps
+//! to that part instead (`wait.rs`).
 
 use super::{
     CHUNKS, HORIZON,
@@ -25,8 +25,8 @@ const MOVES_MAX: u64 = 10 * CHUNKS;
 
 /// The simulation of the work on one resource.
 pub(super) struct Simulation<'a> {
-    /// The resource as it is, for its slots.
-    original: &'a ResourceState,
+    /// The resource as it is.
+    pub original: &'a ResourceState,
     /// A limiter with nothing but the resource, on the terms of the work.
     pub copy: Limiter,
     pub name: &'a ResourceName,
@@ -74,13 +74,17 @@ impl<'a> Simulation<'a> {
     /// none if never.
     pub fn first_calls(&mut self, groups: &mut [CallGroup]) -> Vec<Option<Nanos>> {
         self.prepare(&mut []);
-        let so_far = self.now.cluster.since(self.began.cluster);
         let mut first = Vec::new();
         for group in groups {
             self.find_pools(group);
-            first.push(self.wait(group, 1).ok().map(|wait| so_far + wait.span));
+            first.push(self.wait(group, 1).ok().map(|wait| self.elapsed() + wait.span));
         }
         first
+    }
+
+    /// The simulated time so far.
+    pub fn elapsed(&self) -> Nanos {
+        self.now.cluster.since(self.began.cluster)
     }
 
     fn prepare(&mut self, groups: &mut [CallGroup]) {
@@ -210,7 +214,7 @@ impl<'a> Simulation<'a> {
             }
         }
         let Some(soonest) = waits.iter().map(|(_, wait)| wait.span).min() else { return false };
-        let beyond = self.now.after(soonest).cluster.since(self.began.cluster) > HORIZON;
+        let beyond = self.elapsed() + soonest > HORIZON;
         let middle = self.now.after(Nanos(soonest.0 / 2));
         for (at, Wait { bottleneck, .. }) in waits {
             let bottleneck = self.bottleneck_at(middle, &groups[at]).or(bottleneck);

@@ -5,10 +5,14 @@ use super::{
     simulation::Simulation,
     slots::SlotPool,
 };
-use crate::model::{Command, CommandOutcome, Denial, DenialReason, Nanos, Stamp};
+use crate::model::{Command, CommandOutcome, Denial, DenialReason, LimitKind, Nanos, Stamp};
 
 /// Rounds in which limits and slots may push each other further.
 const ROUNDS_MAX: usize = 64;
+
+/// A call that a sliding window frees waits for the rest of its chunk for at most this fraction of the time so far. Without
+/// any such slip, a window with many sub-buckets would take a move for each of them.
+const SLIP_DIVISOR: u64 = 500;
 
 /// How long calls have to wait, and for what.
 pub(super) struct Wait {
@@ -34,6 +38,14 @@ impl Simulation<'_> {
         if is_of_another(&one) {
             let part =
                 greatest(1, chunk, |calls| self.wait(group, calls).is_ok_and(|wait| is_of_another(&wait)));
+            return self.wait(group, part);
+        }
+        // A sliding window frees calls in the portions in which it granted them. Calls that wait for a later portion stay
+        // late by that much in every window that follows.
+        let latest = one.span + Nanos((self.elapsed() + one.span).0 / SLIP_DIVISOR);
+        if whole.span > latest && self.is_sliding_window(&one) {
+            let part =
+                greatest(1, chunk, |calls| self.wait(group, calls).is_ok_and(|wait| wait.span <= latest));
             return self.wait(group, part);
         }
         let is_faster = |part: u64, wait: &Wait| {
@@ -87,6 +99,12 @@ impl Simulation<'_> {
     /// How many slots this many calls take.
     pub fn slots_for(&self, group: &CallGroup, calls: u64) -> u64 {
         calls.div_ceil(group.calls_per_slot).max(1)
+    }
+
+    fn is_sliding_window(&self, wait: &Wait) -> bool {
+        let name = wait.bottleneck.as_ref().and_then(Bottleneck::limit);
+        let mut limits = self.original.definition.limits.iter();
+        limits.any(|limit| Some(&limit.name) == name && matches!(limit.kind, LimitKind::SlidingWindow(_)))
     }
 
     fn wait_for_limits(&self, acquire: &Command, at: Stamp) -> Result<Wait, Impossible> {

@@ -102,6 +102,16 @@ fn a_sliding_window_beside_a_limit_that_is_as_tight_counts_what_it_would() {
     }
 }
 
+/// Each key frees one call long before all the others, and the last call of the work is such a one.
+#[test]
+fn a_call_that_a_sliding_window_frees_early_does_not_wait_for_its_chunk() {
+    let resource = keyed(vec![limit("it", sliding(74, span(7), 10))], &["blue", "green"]);
+    let (limiter, now) = in_use(resource, 2, Nanos::from_millis(2_086));
+    let step = instant_calls(3_107);
+    let estimated = estimate(&limiter, now, vec![step.clone()]).duration;
+    assert_eq!(estimated, carried_out(limiter, now, &step).0);
+}
+
 #[test]
 fn what_a_bucket_keeps_back_delays_the_work_once() {
     for (capacity, per_second) in [(1, 20), (10, 100), (40, 80), (500, 100)] {
