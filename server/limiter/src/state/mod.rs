@@ -14,11 +14,13 @@ mod conditions;
 mod cow_map;
 mod hash_index;
 mod lazy_default;
+mod limit;
 mod linear_hashing;
 mod pace;
 mod permits;
 mod pool;
 mod prefetch;
+mod redefine;
 mod refused_calls;
 mod released;
 mod request_ids;
@@ -29,6 +31,7 @@ mod scoped;
 mod shared;
 mod small_map;
 mod tally;
+mod tighten;
 mod vendor_reported;
 mod weight;
 
@@ -43,6 +46,7 @@ pub(crate) use condition::{Rates, ramp_of, rate};
 pub(crate) use conditions::Conditions;
 pub(crate) use cow_map::CowMap;
 pub(crate) use lazy_default::{LazyDefault, StaticDefault};
+pub(crate) use limit::{Counters, LimitId, LimitState, terms_of};
 pub(crate) use pace::Pace;
 pub(crate) use permits::{
     Debited, Debits, Hold, Holds, MAX_LEASED_IN_ALL, MAX_SETTLEABLE_IN_ALL, Permit, Permits,
@@ -51,7 +55,7 @@ pub(crate) use pool::Pool;
 pub(crate) use refused_calls::{RefusalWait, RefusedScopes};
 pub(crate) use released::{ReleasedCall, ReleasedCalls};
 pub(crate) use request_ids::{Fingerprint, MAX_REQUEST_IDS, Remembered, RequestIds};
-pub(crate) use resource::{Counters, LimitId, LimitState, MAX_SETTLEABLE, ResourceState, terms_of};
+pub(crate) use resource::{MAX_SETTLEABLE, ResourceState};
 pub(crate) use resources::{Place, Resources};
 pub(crate) use result_ends::{MAX_RESULT_BYTES, ResultEnds};
 pub(crate) use scoped::Scoped;

@@ -1,0 +1,156 @@
+//! The state of the limits of a resource.
+
+use minicbor::{Decode, Encode};
+
+use super::{ByConsumer, Hold, LazyDefault, ResourceState, Scoped, Share, ShareId, VendorReported, Whole};
+use crate::{
+    counter::{CounterParams, RateCounter, Slots},
+    model::{Limit, LimitKind, Resource, Scope, Stamp},
+};
+
+/// Identifies a limit's state within its resource, for ever: a limit that is removed and added again under the same name is
+/// another one, and permits of the first must not settle with the second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub(crate) struct LimitId(#[n(0)] u64);
+
+/// What a limit counts.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct LimitState {
+    #[n(0)]
+    pub id: LimitId,
+    #[n(1)]
+    pub counters: Counters,
+    /// The budgets' shares of it, in the resource's order.
+    #[cbor(n(2), default)]
+    pub shares: Vec<Share>,
+    /// If the resource has budgets: what each consumer uses of a rate limit of the resource or of its keys.
+    #[cbor(n(3), default)]
+    pub by_consumer: LazyDefault<ByConsumer>,
+    /// What the vendor reported of it.
+    #[cbor(n(4), default)]
+    pub reported: LazyDefault<VendorReported>,
+}
+
+/// The counters of a limit. Their kind matches its definition.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Counters {
+    #[n(0)]
+    Rate(#[n(0)] Scoped<RateCounter>),
+    #[n(1)]
+    Slots(#[n(0)] Scoped<Slots>),
+}
+
+impl ResourceState {
+    pub(crate) fn terms(&self, limit: usize) -> CounterParams<'_> {
+        terms_of(&self.definition, &self.definition.limits[limit])
+    }
+
+    /// Whether each limit has counters of its kind. Checked because a decoded snapshot might say otherwise.
+    pub(crate) fn is_consistent(&self) -> bool {
+        let limits = &self.definition.limits;
+        let is_same = |defined: &Resource| {
+            let of = |limit: &Limit| (limit.name.clone(), limit.kind.field(), limit.scope);
+            defined.name == self.definition.name && defined.limits.iter().map(of).eq(limits.iter().map(of))
+        };
+        limits.len() == self.limits.len()
+            && self.as_defined.as_ref().is_none_or(|defined| is_same(defined))
+            && limits.iter().zip(&self.limits).all(|(limit, state)| {
+                matches!(state.counters, Counters::Slots(_)) == limit.kind.concurrency().is_some()
+                    && state.shares.iter().all(|share| share.is_consistent(limit))
+                    && state
+                        .shares
+                        .iter()
+                        .map(|share| &share.budget)
+                        .eq(self.definition.shares_of(limit).map(|(budget, _)| &budget.name))
+            })
+    }
+
+    /// The position of the limit with that id; `None` if a change has removed it.
+    pub(crate) fn position(&self, id: LimitId) -> Option<usize> {
+        self.limits.iter().position(|limit| limit.id == id)
+    }
+
+    /// Changes a slot that is held, both in the limit and in the budget's share.
+    pub(crate) fn change_slots(&mut self, hold: &Hold, change: impl Fn(&mut Slots, u32)) {
+        let Some(limit) = self.limits.iter_mut().find(|limit| limit.id == hold.limit) else { return };
+        if let Counters::Slots(slots) = &mut limit.counters
+            && let Some(slots) = slots.get_mut(&hold.scope_value)
+        {
+            change(slots, hold.index);
+        }
+        let Some(place) = hold.share else { return };
+        let share = limit.shares.iter_mut().find(|share| share.id == place.share);
+        if let Some(slots) = share.and_then(|share| share.slots_mut(&hold.scope_value)) {
+            change(slots, place.index);
+        }
+    }
+
+    /// The counter of a limit of the whole resource exists from the beginning, so that a change of the definition finds
+    /// what to carry over: a bucket nobody touched is no fuller after its capacity was raised.
+    pub(super) fn fresh_limit(&mut self, resource: &Resource, limit: &Limit, now: Stamp) -> LimitState {
+        let id = LimitId(self.next_id());
+        let whole = limit.scope == Scope::Resource;
+        let counters = match limit.kind {
+            LimitKind::Concurrency(_) => Counters::Slots(Scoped::with(whole.then(Slots::default))),
+            _ => Counters::Rate(Scoped::with(
+                whole.then(|| RateCounter::fresh(terms_of(resource, limit), now)),
+            )),
+        };
+        let of = whole_of(resource, limit, &counters);
+        let shares = resource.shares_of(limit);
+        let shares = shares
+            .map(|(budget, share)| Share::fresh(ShareId(self.next_id()), budget, share, &of, now))
+            .collect();
+        LimitState {
+            id,
+            counters,
+            shares,
+            by_consumer: LazyDefault::default(),
+            reported: LazyDefault::default(),
+        }
+    }
+
+    pub(super) fn next_id(&mut self) -> u64 {
+        self.ids_given += 1;
+        self.ids_given
+    }
+}
+
+pub(super) fn whole_of<'a>(resource: &Resource, limit: &'a Limit, counters: &'a Counters) -> Whole<'a> {
+    Whole { limit, dispatch_tolerance: resource.dispatch_tolerance, counters }
+}
+
+pub(crate) fn terms_of<'a>(resource: &Resource, limit: &'a Limit) -> CounterParams<'a> {
+    CounterParams { kind: &limit.kind, dispatch_tolerance: resource.dispatch_tolerance }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::model::{Label, Nanos};
+
+    #[test]
+    fn a_limit_and_permits_from_before_there_were_budgets_are_read() {
+        let (id, value) = (LimitId(1), Label::default());
+        let counters = Counters::Slots(Scoped::with(Some(Slots::default())));
+        let limit: LimitState = minicbor::decode(&minicbor::to_vec((id, &counters)).unwrap()).unwrap();
+        let (by_consumer, reported) =
+            (LazyDefault::<ByConsumer>::default(), LazyDefault::<VendorReported>::default());
+        let before = minicbor::to_vec([BTreeMap::<Label, ()>::new()]).unwrap();
+        assert_eq!(
+            minicbor::decode::<LazyDefault<VendorReported>>(&before).unwrap(),
+            reported,
+            "before amounts were remembered"
+        );
+        let expected = LimitState { id, counters, shares: vec![], by_consumer, reported };
+        assert_eq!(limit, expected);
+
+        let kept_for = Nanos::from_secs(1);
+        let hold = minicbor::to_vec((id, &value, 7u32, kept_for)).unwrap();
+        let expected = Hold { limit: id, scope_value: value, index: 7, kept_for, share: None };
+        assert_eq!(minicbor::decode::<Hold>(&hold).unwrap(), expected);
+    }
+}

@@ -1,0 +1,142 @@
+//! Changes the definition of a resource, and carries the state of its limits over.
+
+use super::{
+    Counters, LazyDefault, LimitState, Permits, ResourceState, Share, ShareId, Shared, limit::whole_of,
+    terms_of,
+};
+use crate::{
+    counter::CounterParams,
+    log_version::LogVersion,
+    model::{Limit, Nanos, Resource, Stamp},
+};
+
+impl ResourceState {
+    /// Replaces the definition. The state of a limit that stays, also under another name, is carried over, never refilled; the
+    /// caller has checked that it keeps its kind. A limit that its owner leaves as it is stays tightened. Takes time in proportion to
+    /// the counters of the limits that change and, if a disabled key is removed, to the leases.
+    pub(crate) fn redefine(
+        &mut self,
+        definition: Resource,
+        generation: u64,
+        permits: &Permits,
+        (rules, now): (LogVersion, Stamp),
+    ) {
+        let (old, mut in_force) = (Shared::new(self.defined().clone()), definition.clone());
+        let predecessors = match rules >= LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE {
+            true => old.predecessors(&definition),
+            false => old.namesakes(&definition),
+        };
+        let is_same = |limit: &Limit, old_at: &Option<usize>| {
+            old_at.is_some_and(|old_at| old.limits[old_at].kind == limit.kind)
+        };
+        for (limit, old_at) in in_force.limits.iter_mut().zip(&predecessors) {
+            if let Some(old_at) = old_at.filter(|_| is_same(limit, old_at)) {
+                limit.kind = self.definition.limits[old_at].kind.clone();
+            }
+        }
+        self.as_defined = (in_force != definition).then(|| Shared::new(definition));
+        let tolerance = self.definition.dispatch_tolerance;
+        self.put_in_force(in_force, &predecessors, now);
+        if rules >= LogVersion::OLD_TOLERANCE_COUNTS && !crate::seeded_bug!("lower-tolerance-counts-for-all")
+        {
+            self.count_longer(tolerance.saturating_sub(self.definition.dispatch_tolerance));
+        }
+        self.generation = generation;
+        let new = Shared::new(self.defined().clone());
+        for ((limit, old_at), state) in new.limits.iter().zip(&predecessors).zip(&mut self.limits) {
+            if !is_same(limit, old_at)
+                && let Some(reported) = state.reported.get_mut()
+            {
+                reported.forget_amount();
+            }
+        }
+        self.conditions.redefine(&old, &new);
+        if let Some(refused) = self.refused.get_mut() {
+            refused.keep_keys(&new.keys);
+        }
+        let ResourceState { availability, leased, .. } = self;
+        let live = || leased.iter().filter_map(|(id, ())| permits.live(*id, now.cluster));
+        if let Some(availability) = availability.get_mut() {
+            availability.redefine(&old, &new, || live().map(|permit| permit.key.clone()).collect());
+        }
+    }
+
+    /// The dispatch tolerance was lowered by `late`: what was granted before may arrive later than the new one says.
+    fn count_longer(&mut self, late: Nanos) {
+        if late.is_zero() {
+            return;
+        }
+        for (limit, state) in self.definition.limits.iter().zip(&mut self.limits) {
+            let terms = terms_of(&self.definition, limit);
+            if let Counters::Rate(counters) = &mut state.counters {
+                *counters = counters.map_each(|_, counter| {
+                    let mut counter = counter.clone();
+                    counter.count_longer(terms, late);
+                    counter
+                });
+            }
+        }
+    }
+
+    /// `predecessors`: for each of its limits, the position of the one whose state it takes over.
+    pub(super) fn put_in_force(&mut self, definition: Resource, predecessors: &[Option<usize>], now: Stamp) {
+        let old = std::mem::replace(&mut self.definition, Shared::new(definition));
+        let new = self.definition.clone();
+        let states = std::mem::take(&mut self.limits);
+        self.limits = new
+            .limits
+            .iter()
+            .zip(predecessors)
+            .map(|(limit, old_at)| match *old_at {
+                Some(at) if !crate::seeded_bug!("refill-on-change") => {
+                    self.carry(&states[at], (&old, &old.limits[at]), (&new, limit), now)
+                }
+                _ => self.fresh_limit(&new, limit, now),
+            })
+            .collect();
+    }
+
+    /// Carries the use over to changed terms, also that of budgets that keep their name.
+    fn carry(
+        &mut self,
+        state: &LimitState,
+        old: (&Resource, &Limit),
+        new: (&Resource, &Limit),
+        now: Stamp,
+    ) -> LimitState {
+        let counters = carry(&state.counters, terms_of(old.0, old.1), terms_of(new.0, new.1), now);
+        let (from, to) = (whole_of(old.0, old.1, &state.counters), whole_of(new.0, new.1, &counters));
+        let mut shares = Vec::new();
+        for (budget, share) in new.0.shares_of(new.1) {
+            shares.push(match state.shares.iter().find(|other| other.budget == budget.name) {
+                Some(other) => other.carry(share, &from, &to, now),
+                None => Share::fresh(ShareId(self.next_id()), budget, share, &to, now),
+            });
+        }
+        let by_consumer = match new.0.budgets.is_empty() {
+            true => LazyDefault::default(),
+            false => {
+                let before = old.1.kind.with_capacity_of(&new.1.kind);
+                LazyDefault::new(from.carry(&state.by_consumer, &before, &to, &new.1.kind, now))
+            }
+        };
+        LimitState { id: state.id, counters, shares, by_consumer, reported: state.reported.clone() }
+    }
+}
+
+fn carry(counters: &Counters, old: CounterParams, new: CounterParams, now: Stamp) -> Counters {
+    if old.kind == new.kind && old.dispatch_tolerance == new.dispatch_tolerance {
+        return counters.clone();
+    }
+    match (counters, new.kind.concurrency()) {
+        (Counters::Slots(counters), Some(concurrency)) => Counters::Slots(counters.map_each(|_, slots| {
+            let mut slots = slots.clone();
+            slots.carry(concurrency, now.cluster);
+            slots
+        })),
+        (Counters::Rate(counters), _) => {
+            Counters::Rate(counters.map_each(|_, counter| counter.carry(old, new, now)))
+        }
+        (slots, None) => slots.clone(),
+    }
+}
