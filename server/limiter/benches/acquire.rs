@@ -19,6 +19,8 @@ const REMEMBERED: Nanos = Nanos::from_secs(60);
 const SHARED: usize = 20_000;
 /// As many entries as it takes until a resource remembers as many permits as it may.
 const UNTIL_STEADY: usize = 2_000;
+/// Entries until the limiter remembers as many permits and request ids as it may.
+const UNTIL_FULL: usize = 1_100_000 / COMMANDS;
 
 /// Of the standard table, in the units in which medians are printed here.
 const TARGETS: &str = "\
@@ -53,7 +55,7 @@ fn acquire_remembered(bencher: Bencher, limits: usize) {
 #[divan::bench(args = [1, 4])]
 fn acquire_with_a_request_id(bencher: Bencher, limits: usize) {
     let account = Account::new(1, &limits_of(limits), REMEMBERED);
-    measure(bencher, account, Requests::of(1).with_ids(), 1_100_000 / COMMANDS);
+    measure(bencher, account, Requests::of(1).with_ids(), UNTIL_FULL);
 }
 
 /// One resource after the other.
@@ -61,6 +63,23 @@ fn acquire_with_a_request_id(bencher: Bencher, limits: usize) {
 fn acquire_of_many_resources(bencher: Bencher, resources: usize) {
     let account = Account::new(resources, &account::one_limit(), Nanos::ZERO);
     measure(bencher, account, Requests::of(resources), UNTIL_STEADY);
+}
+
+/// The limiter's share of a permit on the leader: the check before the proposal, the encoding, and `apply`. The arguments are the
+/// number of resources, and whether requests have ids. All tables are full, so each permit evicts an old one.
+#[divan::bench(args = [(1, false), (1, true), (99_990, false), (99_990, true)])]
+fn lead(bencher: Bencher, (resources, with_ids): (usize, bool)) {
+    let mut account = Account::new(resources, &account::one_limit(), REMEMBERED);
+    let mut requests = if with_ids { Requests::of(resources).with_ids() } else { Requests::of(resources) };
+    account.grant(UNTIL_FULL, &mut requests);
+    bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| requests.entry()).bench_local_refs(|entry| {
+        let limiter = &account.limiter;
+        limiter.read_ahead(entry.iter());
+        assert!(entry.iter().all(|command| limiter.refuse(limiter.now(), command).is_none()));
+        let encoded = minicbor::to_vec(&*entry);
+        account.apply(entry);
+        encoded
+    });
 }
 
 /// Each of 20,000 resources once, right after a copy of the state was made for a snapshot: what both share is copied by

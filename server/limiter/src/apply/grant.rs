@@ -102,7 +102,8 @@ impl Limiter {
 
         if is_remembered {
             let permit = Permit {
-                resource: acquire.resource.clone(),
+                // The definition's copy of the name, so that the request's copy does not outlive the request.
+                resource: state.definition.name.clone(),
                 granted_at: now.cluster,
                 ends_at,
                 leased,

@@ -166,6 +166,8 @@ impl Limiter {
         self.expire();
         for commands in commands.chunks(READ_AHEAD) {
             self.read_ahead(commands.iter());
+            let forgotten = self.permits.surplus_after(commands.len());
+            self.resources.fetch_to_forget(forgotten.map(|permit| &permit.resource));
             for command in commands {
                 answers.push(self.carry_out(command));
                 let answer = answers.last().expect("it was pushed just now");

@@ -6,8 +6,7 @@
 //! To stay cheap for any number of records, calls are granted in chunks (`simulation.rs`), and limits of
 //! which thousands of windows would pass are replaced by ones that are as many times longer and larger
 //! (`terms.rs`). The result is exact for work of up to [`CHUNKS`] calls and windows. Beyond that it is off by
-//! one chunk and one window at most, which are less than 1 % of work that takes many windows; and by several percent where
-//! several limits delay the calls in turn (`terms.rs`).
+//! about 1 %, or by several percent where several limits delay the calls in turn (`terms.rs`).
 //!
 //! The estimate assumes that nobody else acquires; that those who wait already request the same as the first
 //! step on their resource; that others keep their slots until their leases end; and that the calls are spread

@@ -12,12 +12,14 @@
 //! **Invariant:** the first chunk is empty only if the whole map is, later ones never are. All keys of a later chunk lie
 //! between its bound, inclusive, and the bound of the next, exclusive; all keys of the first lie below all bounds.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, hint::black_box, sync::Arc};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
 /// Entries in a chunk: few enough that copying one is unnoticeable, enough that a copy of the map has few pointers.
 const CHUNK_MAX: usize = 64;
+
+const CACHE_LINE_BYTES: usize = 64;
 
 /// A queue, because entries whose keys rise with time are inserted at its end and removed at its front.
 type Chunk<K, V> = VecDeque<(K, V)>;
@@ -83,6 +85,16 @@ impl<K, V> CowMap<K, V> {
         self.iter_from(0, 0)
     }
 
+    /// Prefetches the first chunk, which is all of a small map. Unlike the reads of a search, these do not depend on each other.
+    pub(crate) fn prefetch(&self)
+    where
+        K: Copy,
+    {
+        let Some(chunk) = self.first.as_deref() else { return };
+        let per_line = (CACHE_LINE_BYTES / size_of::<(K, V)>()).max(1);
+        chunk.iter().step_by(per_line).chain(chunk.back()).for_each(|(key, _)| _ = black_box(*key));
+    }
+
     /// From this entry of this chunk on. Written out, since adapters around adapters take the compiler long for every map.
     fn iter_from(&self, mut chunk: usize, mut entry: usize) -> impl Iterator<Item = (&K, &V)> {
         std::iter::from_fn(move || {
@@ -117,7 +129,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     }
 
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let chunk = self.chunk_mut(key);
+        let chunk = self.existing_chunk_mut(key)?;
         let at = position(chunk, key).ok()?;
         Some(&mut Arc::make_mut(chunk)[at].1)
     }
@@ -152,7 +164,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        let chunk = self.chunk_mut(key);
+        let chunk = self.existing_chunk_mut(key)?;
         let at = position(chunk, key).ok()?;
         let entries = Arc::make_mut(chunk);
         let (_, value) = entries.remove(at)?;
@@ -182,6 +194,11 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
             (Some(at), Some(later)) => &mut later.chunks[at].1,
             _ => self.first.get_or_insert_default(),
         }
+    }
+
+    /// The same, but an empty map allocates nothing and reads no chunk.
+    fn existing_chunk_mut(&mut self, key: &K) -> Option<&mut Arc<Chunk<K, V>>> {
+        (self.len > 0).then(|| self.chunk_mut(key))
     }
 
     /// Drops the chunk that the key belonged to. The first chunk stays if no other can replace it, so that an entry which is
@@ -285,6 +302,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn looking_for_a_key_in_an_empty_map_allocates_nothing() {
+        let mut map = CowMap::<u8, u8>::new();
+        assert_eq!(map.remove(&1), None);
+        assert_eq!(map.get_mut(&1), None);
+        assert!(map.first.is_none());
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]

@@ -34,17 +34,16 @@ impl HashIndex {
     /// Prefetches the memory in which permits of these hashes are found, [`READ_AHEAD`] hashes at most. Returns how many
     /// there were.
     pub fn prefetch(&self, hashes: impl Iterator<Item = u64>) -> usize {
-        let mut places = [(0, 0); READ_AHEAD];
+        let mut places = [0; READ_AHEAD];
         let mut count = 0;
         for (place, hash) in places.iter_mut().zip(hashes) {
             let Some(bucket) = bucket_of(hash, self.buckets.len()) else { break };
-            *place = (bucket, hash);
+            *place = bucket;
             count += 1;
-            black_box(self.buckets[bucket].len());
         }
-        let buckets = || places[..count].iter().map(|&(bucket, hash)| (&self.buckets[bucket], hash));
-        buckets().for_each(|(bucket, _)| _ = black_box(bucket.first()));
-        buckets().for_each(|(bucket, hash)| _ = black_box(bucket.contains_key(&(hash, PermitId(0)))));
+        let buckets = || places[..count].iter().map(|&bucket| &self.buckets[bucket]);
+        buckets().for_each(|bucket| _ = black_box(bucket.first()));
+        buckets().for_each(Bucket::prefetch);
         count
     }
 

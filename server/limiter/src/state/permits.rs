@@ -268,7 +268,13 @@ impl Permits {
         Some((oldest, self.remove(oldest)?))
     }
 
-    /// The same for the permits of a token, and its `share`.
+    /// The permits that [`forget_surplus`](Self::forget_surplus) removes if `grants` more are remembered.
+    pub(crate) fn surplus_after(&self, grants: usize) -> impl Iterator<Item = &Permit> {
+        let surplus = (self.settleable.len() + grants).saturating_sub(MAX_SETTLEABLE_IN_ALL);
+        self.settleable.iter().take(surplus).map(|(_, permit)| &**permit)
+    }
+
+    /// The same as `forget_surplus` for the permits of a token, and its `share`.
     pub(crate) fn forget_surplus_of(
         &mut self,
         token: TokenId,

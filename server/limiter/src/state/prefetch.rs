@@ -7,7 +7,9 @@
 
 use std::{hint::black_box, mem::discriminant};
 
-use super::{Counters, Place, ResourceState, Resources};
+use smallvec::SmallVec;
+
+use super::{Counters, ResourceState, Resources};
 use crate::model::{Label, ResourceName};
 
 /// Commands whose memory is prefetched together: enough to wait together, few enough that their memory is still cached when
@@ -17,51 +19,70 @@ pub const READ_AHEAD: usize = 64;
 /// So many resources stay in the caches by themselves: prefetching them would only take time.
 const CACHED: usize = if cfg!(test) { 8 } else { 512 };
 
+type Step = fn(&ResourceState);
+
 impl Resources {
-    /// Prefetches what commands will read of these resources.
+    /// Prefetches what requests read of these resources.
     pub(crate) fn fetch<'a>(&self, names: impl Iterator<Item = &'a ResourceName>) {
+        self.read(names, [read_state, read_parts, read_names, read_settleable]);
+    }
+
+    /// Prefetches what it takes to forget a permit of each of these resources.
+    pub(crate) fn fetch_to_forget<'a>(&self, names: impl Iterator<Item = &'a ResourceName>) {
+        self.read(names, [read_state, read_name, read_settleable]);
+    }
+
+    /// Takes each step for all resources before the next step.
+    fn read<'a, const N: usize>(&self, names: impl Iterator<Item = &'a ResourceName>, steps: [Step; N]) {
         if self.len() <= CACHED {
             return;
         }
-        let mut places = [Place::default(); READ_AHEAD];
-        let mut found = 0;
-        for (place, likely) in places.iter_mut().zip(names.filter_map(|name| self.likely_place(name))) {
-            *place = likely;
-            found += 1;
+        let names: SmallVec<[_; READ_AHEAD]> = names.take(READ_AHEAD).collect();
+        names.iter().for_each(|name| read_text(name.as_str()));
+        let states = self.likely_states(&names);
+        for step in steps {
+            states.iter().for_each(|state| step(state));
         }
-        let states = || places[..found].iter().map(|place| self.at(*place));
-        states().for_each(ResourceState::read_state);
-        states().for_each(ResourceState::read_parts);
-        states().for_each(ResourceState::read_names);
     }
 }
 
-impl ResourceState {
-    fn read_state(&self) {
-        black_box((self.generation, self.spoken_after, self.limits.len()));
-        for limit in &self.limits {
-            black_box((limit.id, limit.shares.len()));
-        }
+fn read_state(state: &ResourceState) {
+    black_box((state.generation, state.spoken_after, state.leased.len(), state.settleable.len()));
+    black_box((state.as_defined.is_some(), state.counted_for));
+    for limit in &state.limits {
+        black_box((limit.id, limit.shares.len()));
     }
+}
 
-    fn read_parts(&self) {
-        let definition = &self.definition;
-        black_box((definition.settle_within, definition.keys.len(), definition.operation_costs.len()));
-        let whole = Label::default();
-        black_box(self.conditions.is_paced(&whole));
-        for limit in &self.limits {
-            if let Counters::Rate(counters) = &limit.counters {
-                black_box(counters.get(&whole).map(discriminant));
-            }
+fn read_parts(state: &ResourceState) {
+    let definition = &state.definition;
+    black_box((definition.settle_within, definition.keys.len(), definition.operation_costs.len()));
+    black_box((definition.budgets.len(), definition.known_operations.others));
+    let whole = Label::default();
+    black_box(state.conditions.is_paced(&whole));
+    for limit in &state.limits {
+        if let Counters::Rate(counters) = &limit.counters {
+            black_box(counters.get(&whole).map(discriminant));
         }
     }
+}
 
-    fn read_names(&self) {
-        let first = |name: &str| black_box(name.as_bytes().first().copied());
-        first(self.definition.name.as_str());
-        for limit in &self.definition.limits {
-            black_box((limit.shadow, limit.kind.amount()));
-            first(limit.name.as_str());
-        }
+fn read_names(state: &ResourceState) {
+    read_name(state);
+    for limit in &state.definition.limits {
+        black_box((limit.shadow, limit.kind.amount(), limit.operations.len()));
+        read_text(limit.name.as_str());
     }
+}
+
+fn read_name(state: &ResourceState) {
+    read_text(state.definition.name.as_str());
+}
+
+fn read_settleable(state: &ResourceState) {
+    state.settleable.prefetch();
+}
+
+fn read_text(text: &str) {
+    black_box((text.bytes().next(), text.bytes().next_back()));
 }

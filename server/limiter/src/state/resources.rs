@@ -7,12 +7,13 @@
 //! Buckets are sorted by hash and name, so that names which an attacker has made to fall into one bucket are still found by
 //! binary search. They only slow down the first change after a copy, which copies the bucket.
 
-use std::{hash::BuildHasher, sync::Arc};
+use std::{hash::BuildHasher, hint::black_box, sync::Arc};
 
 use foldhash::quality::FixedState;
 use minicbor::{Decode, Decoder, Encode, Encoder};
+use smallvec::SmallVec;
 
-use super::{CowMap, ResourceState, Shared, linear_hashing::bucket_of};
+use super::{CowMap, READ_AHEAD, ResourceState, Shared, linear_hashing::bucket_of};
 use crate::model::ResourceName;
 
 /// States in a bucket on average: few enough that copying it is unnoticeable, enough that a copy of all has few pointers.
@@ -49,13 +50,19 @@ impl Resources {
         self.search(hash(name), name)?.ok()
     }
 
-    /// The likely place of the resource, if there is one. To compare the name would be to wait for the memory that is to be
+    /// The states that probably have these names, for prefetching. Comparing a name would wait for the memory that is to be
     /// prefetched.
-    pub(super) fn likely_place(&self, name: &ResourceName) -> Option<Place> {
-        let hash = hash(name);
-        let bucket = bucket_of(hash, self.buckets.len())?;
-        let at = self.buckets[bucket].partition_point(|(other, _)| *other < hash);
-        (at < self.buckets[bucket].len()).then_some(Place { bucket, at })
+    pub(super) fn likely_states(&self, names: &[&ResourceName]) -> SmallVec<[&ResourceState; READ_AHEAD]> {
+        let bucket = |hash| Some((hash, &self.buckets[bucket_of(hash, self.buckets.len())?]));
+        let buckets: SmallVec<[_; READ_AHEAD]> = names.iter().filter_map(|name| bucket(hash(name))).collect();
+        for (_, bucket) in &buckets {
+            // Four entries fill a cache line.
+            bucket.iter().step_by(4).for_each(|(hash, _)| _ = black_box(*hash));
+        }
+        let states = buckets
+            .iter()
+            .filter_map(|(hash, bucket)| bucket.get(bucket.partition_point(|(other, _)| other < hash)));
+        states.map(|(_, state)| &**state).collect()
     }
 
     /// The resource at a place that was found.
@@ -187,10 +194,7 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::{
-        super::{prefetch::READ_AHEAD, resource::tests::unlimited},
-        *,
-    };
+    use super::{super::resource::tests::unlimited, *};
 
     fn name(number: u16) -> ResourceName {
         ResourceName::new(&format!("acme-{number}")).unwrap()
