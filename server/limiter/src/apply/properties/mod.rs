@@ -224,7 +224,13 @@ proptest! {
             if let (Command::PauseResource(_) | Command::ResumeResource(_) | Command::SetKeyState(_) | Command::Report(_), Ok(_)) = (command, answer) {
                 orders.given(command, stamp.cluster);
                 let (idle, _) = applied(before, stamp, &[]);
-                prop_assert!(idle.permits == after.permits && idle.request_ids == after.request_ids);
+                // A report of a failure marks its permit, so that the release does not count the failure again.
+                let mut permits = idle.permits.clone();
+                if let Command::Report(report) = command && let Some(permit) = report.permit {
+                    let failures = [CallOutcome::Throttled, CallOutcome::ServerError, CallOutcome::Timeout];
+                    permits.note_report(permit, failures.contains(&report.outcome));
+                }
+                prop_assert!(permits == after.permits && idle.request_ids == after.request_ids);
                 for name in ["acme", "zeta"].map(|name| ResourceName::new(name).unwrap()) {
                     // Resuming, more is in force again.
                     let is_tightened = |stored: StoredResource| {
