@@ -7,7 +7,7 @@
 use super::Limiter;
 use crate::{
     model::{PermitId, TokenId},
-    state::{MAX_SETTLEABLE_IN_ALL, Permit, Shared},
+    state::{MAX_SETTLEABLE_IN_ALL, Permit},
 };
 
 /// Leases expired at most for each entry. [`Limiter::next_due`] stays in the past while there are more.
@@ -28,7 +28,7 @@ impl Limiter {
         }
         for _ in 0..FORGOTTEN_PER_ENTRY {
             let Some((id, permit)) = self.permits.forget_next(now) else { break };
-            self.forget(id, permit);
+            self.forget(id, &permit);
         }
         self.clear_results();
     }
@@ -38,19 +38,18 @@ impl Limiter {
     pub(super) fn forget_surplus(&mut self, token: Option<TokenId>) {
         let share = self.share(token, MAX_SETTLEABLE_IN_ALL as u64);
         while let Some((id, permit)) = token.and_then(|token| self.permits.forget_surplus_of(token, share)) {
-            self.forget(id, permit);
+            self.forget(id, &permit);
         }
         while let Some((id, permit)) = self.permits.forget_surplus() {
-            self.forget(id, permit);
+            self.forget(id, &permit);
         }
     }
 
-    fn forget(&mut self, id: PermitId, permit: Shared<Permit>) {
+    fn forget(&mut self, id: PermitId, permit: &Permit) {
         if let Some(state) = self.resources.get_mut(&permit.resource) {
             state.leased.remove(&id);
             state.settleable.remove(&id);
         }
-        self.end_call(id, &permit, None);
-        self.permits.reuse(permit);
+        self.end_call(id, permit, None);
     }
 }

@@ -67,10 +67,7 @@ impl Limiter {
         let ends_at = if leased { lease_end } else { settled_by.max(lease_end) };
         // A permit that ends where it begins (no slots, nothing to be settled) leaves no record.
         let is_remembered = ends_at > now.cluster;
-        let mut debits = match is_remembered {
-            true => self.permits.blank_debits(demands.len()),
-            false => Debits::new(),
-        };
+        let mut debits = Debits::with_capacity(if is_remembered { demands.len() } else { 0 });
         let mut holds = Holds::new();
         let taken = (is_remembered.then_some(&mut debits), &mut holds);
         debit(state, &acquire.consumer, demands, (id, lease_end), (self.rules, now), taken);
@@ -155,12 +152,11 @@ fn remember(state: &mut ResourceState, permits: &mut Permits, id: PermitId, perm
         state.settleable.insert(id, permit.ends_at);
     }
     permits.insert(id, permit);
-    // Last, so that the next permit finds its room.
     if state.settleable.len() > MAX_SETTLEABLE
         && let Some((&oldest, _)) = state.settleable.first()
     {
         state.settleable.remove(&oldest);
-        permits.drop_record(oldest);
+        permits.remove(oldest);
     }
 }
 

@@ -91,9 +91,7 @@ impl Limiter {
             (Some(_), _) => self.request_ids.end(release.permit),
         }
         self.end_call(release.permit, &permit, release.result.as_ref());
-        let held_for = now.cluster.since(permit.granted_at);
-        self.permits.reuse(permit);
-        Ok(CommandOutcome::Released(held_for))
+        Ok(CommandOutcome::Released(now.cluster.since(permit.granted_at)))
     }
 }
 

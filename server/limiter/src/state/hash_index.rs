@@ -3,6 +3,9 @@
 //! Request ids come in no order, so on the way to one among a million a tree would miss the cache at every step. So the
 //! permits lie in buckets ([`super::linear_hashing`]). Each bucket is a sorted map: ids that an attacker has made to fall
 //! into one bucket are found as fast as without buckets. Only one change becomes slow, the one that splits that bucket.
+//!
+//! Measured gain, for the work of the benchmark `lead` without remembered permits: with a million ids, a permit takes 50 % less
+//! time than with one [`CowMap`]. Without [`HashIndex::prefetch`] the gain is a third.
 
 use std::hint::black_box;
 

@@ -1,5 +1,7 @@
 //! Linear hashing: buckets are added one at a time (Litwin, 1980, "Linear hashing: a new tool for file and table
 //! addressing"), so no change waits until a whole table has moved.
+//!
+//! `resources.rs` and `hash_index.rs` use it, and state their measured gains.
 
 /// The bucket of a hash among so many: its lowest bits, as many as it takes to number the buckets; one bit less if that
 /// bucket does not exist yet. `None` if there are no buckets.

@@ -18,7 +18,6 @@ mod limit;
 mod linear_hashing;
 mod pace;
 mod permits;
-mod pool;
 mod prefetch;
 mod redefine;
 mod refused_calls;
@@ -51,7 +50,6 @@ pub(crate) use pace::Pace;
 pub(crate) use permits::{
     Debited, Debits, Hold, Holds, MAX_LEASED_IN_ALL, MAX_SETTLEABLE_IN_ALL, Permit, Permits,
 };
-pub(crate) use pool::Pool;
 pub(crate) use refused_calls::{RefusalWait, RefusedScopes};
 pub(crate) use released::{ReleasedCall, ReleasedCalls};
 pub(crate) use request_ids::{Fingerprint, MAX_REQUEST_IDS, Remembered, RequestIds};

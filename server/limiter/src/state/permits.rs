@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
 
-use super::{BudgetDebit, ByToken, CowMap, LimitId, Pool, ShareHold, Shared};
+use super::{BudgetDebit, ByToken, CowMap, LimitId, ShareHold, Shared};
 use crate::{
     counter::Debit,
     model::{
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// What a permit was debited. Most resources have one limit; longer lists are reused ([`Permits::blank_debits`]).
+/// What a permit was debited. Most resources have one limit.
 pub(crate) type Debits = SmallVec<[Debited; 1]>;
 
 /// The slots that a permit holds.
@@ -133,9 +133,6 @@ pub(crate) struct Permits {
     leased_by_token: ByToken<PermitId>,
     #[cbor(skip)]
     settleable_by_token: ByToken<PermitId>,
-    /// Memory of removed records, for the next permits.
-    #[cbor(skip)]
-    pool: Pool<Permit>,
 }
 
 impl Permits {
@@ -174,10 +171,10 @@ impl Permits {
         self.by_token(permit.leased).add(permit.token, id, 1);
         if permit.leased {
             self.leases.insert((permit.ends_at, id), ());
-            self.leased.insert(id, self.pool.fill(permit));
+            self.leased.insert(id, Shared::new(permit));
         } else {
             self.removals.insert((permit.reclaimed_at(), id), ());
-            self.settleable.insert(id, self.pool.fill(permit));
+            self.settleable.insert(id, Shared::new(permit));
         }
     }
 
@@ -189,31 +186,6 @@ impl Permits {
             self.removals.remove(&(permit.reclaimed_at(), id));
         }
         Some(permit)
-    }
-
-    /// Removes a record that is no longer needed, and keeps its memory for the next permit.
-    pub(crate) fn drop_record(&mut self, id: PermitId) {
-        if let Some(permit) = self.remove(id) {
-            self.pool.keep(permit);
-        }
-    }
-
-    /// Keeps the memory of a record that was removed, for the next permit.
-    pub(crate) fn reuse(&mut self, permit: Shared<Permit>) {
-        self.pool.keep(permit);
-    }
-
-    /// An empty list for the debits of the next permit. One debit is stored in the list itself; for more, the list reuses the
-    /// memory of a removed permit, unless that had many more.
-    pub(crate) fn blank_debits(&mut self, count: usize) -> Debits {
-        let spare = self.pool.next().filter(|_| count > 1);
-        match spare.map(|permit| std::mem::take(&mut permit.debits)) {
-            Some(mut debits) if (count..=2 * count).contains(&debits.capacity()) => {
-                debits.clear();
-                debits
-            }
-            _ => Debits::with_capacity(count),
-        }
     }
 
     /// The outcome of a permit's call was reported; `is_trouble` if it was throttled, failed or timed out. Returns whether

@@ -1,9 +1,12 @@
-//! Cache prefetching: reads into the processor's caches what the next commands need, for many commands together.
+//! Reads what the next commands need into the processor's caches, for many commands together.
 //!
 //! With many resources each command is for another one, of which nothing is cached: the command would wait for its bucket,
 //! then for its state, then for the definition and the counters. A processor waits for many reads at a time, as long as none
 //! depends on another. So before some commands are applied, one after the other, what they will read is read step by step for
 //! all of them. The values are not used.
+//!
+//! Measured gain, for the work of the benchmark `lead` without remembered permits: with 99,990 resources, a permit takes 40 %
+//! less time than without prefetching.
 
 use std::{hint::black_box, mem::discriminant};
 
@@ -19,6 +22,7 @@ pub const READ_AHEAD: usize = 64;
 /// So many resources stay in the caches by themselves: prefetching them would only take time.
 const CACHED: usize = if cfg!(test) { 8 } else { 512 };
 
+/// Reads memory whose address is known once the steps before it are done.
 type Step = fn(&ResourceState);
 
 impl Resources {

@@ -15,11 +15,6 @@ impl<T> Shared<T> {
     pub(crate) fn new(value: T) -> Self {
         Shared(Arc::new(value))
     }
-
-    /// Whether no copy shares the value.
-    pub(crate) fn is_unique(&self) -> bool {
-        Arc::strong_count(&self.0) == 1
-    }
 }
 
 impl<T: Default> Default for Shared<T> {

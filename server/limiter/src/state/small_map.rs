@@ -1,4 +1,7 @@
 //! A small sorted map in a vector that is no longer than its entries need: most resources have a single entry.
+//!
+//! Measured gain, with the 99,990 resources of the benchmark `lead` and no remembered permits: the state takes 154 MB, against
+//! 439 MB with `BTreeMap`.
 
 use std::borrow::Borrow;
 

@@ -1,6 +1,4 @@
-//! A decision does not allocate: what it makes lies in the answer, or takes the place of what went.
-//!
-//! What is left are nodes of trees, one for hundreds of commands.
+//! A decision allocates only the record of a permit that is remembered, and now and then a node of a tree.
 
 #[path = "../../benches/account/mod.rs"]
 mod account;
@@ -9,6 +7,7 @@ use account::{Account, COMMANDS, Requests};
 use tollgate_limiter::{Command, Nanos};
 
 const ENTRIES: usize = 100;
+const PERMITS: usize = ENTRIES * COMMANDS;
 
 /// Of so many entries, prepared beforehand.
 fn allocations(account: &mut Account, entries: &[Vec<Command>]) -> u64 {
@@ -49,27 +48,28 @@ const REMEMBERED_FOR: Nanos = Nanos::from_millis(200);
 const WARM_UP: usize = 400;
 
 #[test]
-fn permits_that_are_remembered_take_the_place_of_those_that_are_forgotten() {
-    for limits in [account::one_limit(), account::four_limits()] {
+fn a_permit_that_is_remembered_allocates_only_its_record() {
+    // Several debits take a list of their own.
+    for (limits, each) in [(account::one_limit(), 1), (account::four_limits(), 2)] {
         let (mut account, mut requests) = (Account::new(1, &limits, REMEMBERED_FOR), Requests::of(1));
         account.grant(WARM_UP, &mut requests);
         let allocations = allocations(&mut account, &entries(&mut requests));
-        assert!(allocations < (ENTRIES * COMMANDS / 100) as u64, "{allocations} allocations");
+        assert!(allocations < (each * PERMITS + PERMITS / 100) as u64, "{allocations} allocations");
     }
 }
 
 /// The ids alone need memory, until as many are remembered as may be: a chunk for every few dozen.
 #[test]
 fn request_ids_are_kept_without_an_allocation_each() {
-    let mut account = Account::new(1, &account::one_limit(), REMEMBERED_FOR);
+    let mut account = Account::new(1, &account::one_limit(), Nanos::ZERO);
     let mut requests = Requests::of(1).with_ids();
     account.grant(WARM_UP, &mut requests);
     let allocations = allocations(&mut account, &entries(&mut requests));
-    assert!(allocations < (ENTRIES * COMMANDS / 4) as u64, "{allocations} allocations");
+    assert!(allocations < (PERMITS / 4) as u64, "{allocations} allocations");
 }
 
 #[test]
-fn a_slot_that_is_taken_and_released_allocates_nothing_of_its_own() {
+fn a_slot_that_is_taken_and_released_allocates_only_the_record_of_its_permit() {
     let (mut account, requests) = (Account::new(1, &account::slots(), Nanos::ZERO), Requests::of(1).entry());
     let mut releases: Vec<Command> = Vec::with_capacity(COMMANDS);
     let mut pairs = || {
@@ -81,6 +81,6 @@ fn a_slot_that_is_taken_and_released_allocates_nothing_of_its_own() {
     };
     pairs();
     let allocations = allocation_counter::measure(pairs).count_total;
-    // What remains are nodes of the trees that slots are kept in.
-    assert!(allocations < (ENTRIES * COMMANDS / 2) as u64, "{allocations} allocations");
+    // The rest are nodes of the trees that hold the slots.
+    assert!(allocations < (PERMITS + PERMITS / 2) as u64, "{allocations} allocations");
 }
