@@ -23,6 +23,9 @@ const NODES: [u64; 3] = [1, 2, 3];
 /// In which the system counts the time of processors: so many on every Linux that runs on a PC or an ARM server.
 const TICKS_PER_SECOND: u64 = 100;
 
+/// The library that delays syncs. The nodes preload it if the cluster's directory has it.
+const SLOW_SYNC: &str = "slow_sync.so";
+
 /// Three nodes, killed with this value.
 pub struct Processes {
     directory: TempDir,
@@ -41,7 +44,20 @@ impl Processes {
 
     /// One whose nodes are given these flags.
     pub async fn start_with(flags: &'static [&'static str]) -> Processes {
+        Processes::start_in(tempfile::tempdir().expect("a temporary directory"), flags).await
+    }
+
+    /// One whose disks [`Processes::delay_syncs`] can slow down. Needs a C compiler.
+    pub async fn start_with_slow_sync() -> Processes {
         let directory = tempfile::tempdir().expect("a temporary directory");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/slow_sync.c");
+        let mut cc = Command::new("cc");
+        cc.args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(directory.path().join(SLOW_SYNC));
+        assert!(cc.status().expect("a C compiler").success(), "{source} does not compile");
+        Processes::start_in(directory, &[]).await
+    }
+
+    async fn start_in(directory: TempDir, flags: &'static [&'static str]) -> Processes {
         let ports = NODES.map(|id| (id, [(); 3].map(|()| free_port()))).into();
         let mut processes = Processes { directory, ports, running: BTreeMap::new(), flags };
         NODES.into_iter().for_each(|id| processes.restart(id));
@@ -67,8 +83,26 @@ impl Processes {
             command.args(["--member", &format!("id={id},peer=127.0.0.1:{peer},client=127.0.0.1:{client}")]);
         }
         command.args(self.flags);
+        let slow_sync = self.directory.path().join(SLOW_SYNC);
+        if slow_sync.exists() {
+            command.env("LD_PRELOAD", slow_sync).env("SLOW_SYNC_FILE", self.sync_delay_file(id));
+        }
         let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         self.running.insert(id, process.expect("the binary runs"));
+    }
+
+    /// Delays each sync of a node from now on.
+    pub fn delay_syncs(&self, id: u64, delay: Duration) {
+        fs::write(self.sync_delay_file(id), delay.as_millis().to_string()).expect("a file of this test");
+    }
+
+    fn sync_delay_file(&self, id: u64) -> PathBuf {
+        self.directory.path().join(format!("node-{id}.sync-delay"))
+    }
+
+    /// The log messages of a node so far.
+    pub fn log(&self, id: u64) -> String {
+        fs::read_to_string(self.directory.path().join(format!("node-{id}.log"))).expect("a log file")
     }
 
     /// As `kill -9`.

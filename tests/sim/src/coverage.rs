@@ -47,6 +47,7 @@ pub const REQUIRED: &[&str] = &[
     "snapshot installed",
     "node restarted from a snapshot",
     "leadership transferred",
+    "leader with a slow disk handed over",
     "member added",
     "member added that nobody is",
     "member removed",

@@ -1,7 +1,7 @@
 //! Does what replicas want done, as slowly and as badly as the scenario has it.
 
 use protobuf::Message as _;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use tollgate_limiter::Nanos;
 use tollgate_replica::{
     call::{Call, CallNumber},
@@ -31,6 +31,11 @@ impl World {
         match effect {
             Effect::Send(message) => {
                 self.measure(&message);
+                if message.get_msg_type() == MessageType::MsgTimeoutNow
+                    && self.nodes.get(&id).is_some_and(|node| self.now < node.slow_until.0)
+                {
+                    self.coverage.hit("leader with a slow disk handed over");
+                }
                 self.send(id, message.to, 0, PeerMessage::Message(Box::new(message)));
             }
             Effect::SendSnapshot { message, index } => self.send_snapshot(process, message, index),

@@ -107,7 +107,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         checks: &["S1", "S2"],
         seed: 49,
     },
-    SeededBug { name: "lost-wake-up", what: "A release wakes nobody who waits.", checks: &["L3"], seed: 7 },
+    SeededBug { name: "lost-wake-up", what: "A release wakes nobody who waits.", checks: &["L3"], seed: 36 },
     SeededBug {
         name: "double-credit",
         what: "What a release gives back is given back twice.",
@@ -263,7 +263,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         name: "grace-overstays",
         what: "A slot of which nobody is heard any more is kept for a second longer than its grace.",
         checks: &["L6"],
-        seed: 4,
+        seed: 3,
     },
     SeededBug {
         name: "page-cache-is-trusted",

@@ -1,5 +1,5 @@
-//! Planned transfers of leadership: by an operator's call, because the leader is to be removed, because its disk is low, or
-//! because it shuts down.
+//! Planned transfers of leadership: by an operator's call, because the leader is to be removed, because its disk is low or
+//! slow, or because it shuts down.
 //!
 //! First the leader proposes nothing new, until its proposals are applied and their callers have replies. Then it tells the
 //! other voter, which has the whole log by now, to stand for election. Calls that arrived meanwhile go to the new leader.
@@ -9,6 +9,7 @@
 //! nobody.)
 
 use raft::{INVALID_ID, StateRole};
+use tollgate_limiter::Nanos;
 use tracing::{info, warn};
 
 use super::{
@@ -17,6 +18,7 @@ use super::{
         members::NodeId,
     },
     ELECTION_TICKS, Effect, Replica,
+    slow_disk::LateWrite,
 };
 
 /// Ticks in which open proposals can still be applied; after that their outcome may have to be reported as unknown.
@@ -25,7 +27,7 @@ const DRAIN_TICKS: u64 = ELECTION_TICKS as u64;
 /// Ticks for the whole handover; Raft gives up a transfer an election timeout after it began.
 const GIVE_UP_TICKS: u64 = DRAIN_TICKS + ELECTION_TICKS as u64 + 2;
 
-/// Ticks between two handovers by a leader whose disk is low: a disk that keeps crossing its reserve, or a voter that cannot
+/// Ticks between two handovers because of the disk: a disk that keeps crossing its reserve, or a voter that cannot
 /// win, must not keep the cluster busy with elections.
 const DISK_HANDOVER_TICKS: u64 = 10 * ELECTION_TICKS as u64;
 
@@ -41,7 +43,7 @@ pub(super) struct LeadershipTransfer<C> {
 enum Purpose<C> {
     Transfer(C),
     Removal(C),
-    LowDisk,
+    Disk,
     ShutDown,
 }
 
@@ -78,17 +80,44 @@ impl<C> Replica<C> {
     /// help.
     pub(super) fn hand_over_if_disk_is_low(&mut self) {
         let is_established = self.leadership.as_ref().is_some_and(|leadership| leadership.is_established);
-        let may_begin =
-            self.handover.is_none() && !self.is_shutting_down && self.ticks >= self.next_disk_handover;
         if self.disk_is_low
             && is_established
-            && may_begin
             && let Some(to) = self.best_voter_with_room()
+            && self.begin_disk_handover(to)
         {
             info!(to, "leadership is handed over, because the disk is low");
-            self.next_disk_handover = self.ticks + DISK_HANDOVER_TICKS;
-            self.begin_handover(Purpose::LowDisk, Some(to));
         }
+    }
+
+    /// A leader whose disk is [slow](super::slow_disk) hands over to a voter of the faster quorum. Called on every tick.
+    pub(super) fn hand_over_if_disk_is_slow(&mut self, now: Nanos) {
+        let raft = &self.node.raft;
+        let keeps_up =
+            |id: &NodeId| raft.prs().get(*id).is_some_and(|of| of.matched >= raft.raft_log.committed);
+        if self.leadership.is_some()
+            && let Some(LateWrite { open_for, quorum_took }) = self.disk_lag.tick(now)
+            && let Some(to) = self.best_voter_with_room().filter(keeps_up)
+            && self.begin_disk_handover(to)
+        {
+            let [own_write_ms, quorum_ms] = [open_for, quorum_took].map(|time| time.as_nanos() / 1_000_000);
+            warn!(
+                to,
+                own_write_ms,
+                quorum_ms,
+                "leadership is handed over, because the disk is slow: the other voters write the log much faster"
+            );
+        }
+    }
+
+    /// Returns whether the handover has begun.
+    fn begin_disk_handover(&mut self, to: NodeId) -> bool {
+        let may_begin =
+            self.handover.is_none() && !self.is_shutting_down && self.ticks >= self.next_disk_handover;
+        if may_begin {
+            self.next_disk_handover = self.ticks + DISK_HANDOVER_TICKS;
+            self.begin_handover(Purpose::Disk, Some(to));
+        }
+        may_begin
     }
 
     /// Ends the replica, after a handover if it leads.
@@ -130,7 +159,7 @@ impl<C> Replica<C> {
             gives_up
                 || match handover.purpose {
                     Purpose::ShutDown => !leads || (handover.to.is_none() && is_idle),
-                    Purpose::LowDisk => !leads,
+                    Purpose::Disk => !leads,
                     Purpose::Transfer(_) | Purpose::Removal(_) => !leads && leader != INVALID_ID,
                 }
         };
@@ -154,10 +183,10 @@ impl<C> Replica<C> {
                 let leader = self.known_leader();
                 self.reply(caller, Err(ReplicaError::NotLeader { leader }));
             }
-            Purpose::LowDisk if leads => {
-                warn!(to, "the disk is low, and leadership could not be handed over")
+            Purpose::Disk if leads => {
+                warn!(to, "the disk is low or slow, and leadership could not be handed over")
             }
-            Purpose::LowDisk => {}
+            Purpose::Disk => {}
             Purpose::ShutDown => return self.stop(),
         }
         if self.is_shutting_down {

@@ -19,6 +19,7 @@
 //! * [`membership`]: adds members as learners, promotes those that have caught up, and removes members.
 //! * [`planning`]: plans are computed on a copy of the state, in the background.
 //! * [`leadership_transfer`]: planned transfers of leadership.
+//! * [`slow_disk`]: detects that the leader's own disk delays the cluster.
 //! * [`snapshots`]: taken here, or received from the leader.
 //! * [`arrivals`]: when entries came into the log.
 //! * [`access`]: what the bearer of a token may do.
@@ -48,6 +49,7 @@ mod queue_samples;
 mod reads;
 mod ready;
 mod releases;
+mod slow_disk;
 mod snapshots;
 mod spelling;
 mod upgrade;
@@ -79,7 +81,7 @@ pub use self::{
 };
 use self::{
     arrivals::Arrivals, leadership::Leadership, leadership_transfer::LeadershipTransfer, ready::Writes,
-    releases::Releases, snapshots::Snapshots,
+    releases::Releases, slow_disk::DiskLag, snapshots::Snapshots,
 };
 use super::{
     call::{ReplicaError, Reply},
@@ -169,7 +171,8 @@ pub struct Replica<C> {
     last_old_index: u64,
     arrivals: Arrivals,
     disk_is_low: bool,
-    // Until this tick, leadership is not handed over again because the disk is low.
+    disk_lag: DiskLag,
+    // Until this tick, leadership is not handed over again because of the disk.
     next_disk_handover: u64,
     is_shutting_down: bool,
     // The tick at which the configuration lost this node.
@@ -215,6 +218,7 @@ impl<C> Replica<C> {
             last_old_index,
             arrivals: Arrivals::default(),
             disk_is_low: false,
+            disk_lag: DiskLag::default(),
             next_disk_handover: 0,
             is_shutting_down: false,
             removed_at: None,
@@ -251,6 +255,10 @@ impl<C> Replica<C> {
         self.begin_read_round();
         self.advance_handover();
         self.drain_ready(now)?;
+        match self.leadership {
+            Some(_) => self.disk_lag.follow(&self.node.raft.raft_log, now.monotonic),
+            None => self.disk_lag = DiskLag::default(),
+        }
         Ok(std::mem::take(&mut self.effects))
     }
 
@@ -321,6 +329,7 @@ impl<C> Replica<C> {
         self.propose_after_change();
         self.give_up_lost_snapshots();
         self.hand_over_if_disk_is_low();
+        self.hand_over_if_disk_is_slow(now.monotonic);
         if self.ticks.is_multiple_of(BEAT_TICKS) {
             self.beat();
         }

@@ -15,6 +15,7 @@ mod history;
 mod journal;
 mod members;
 mod messages;
+mod slow_disks;
 mod time;
 mod tokens;
 mod upgrade;

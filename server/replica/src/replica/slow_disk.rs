@@ -1,0 +1,83 @@
+//! Detects that the leader's own disk delays the cluster.
+//!
+//! Raft applies an entry only once it is durable locally, so every reply waits for the leader's disk. The leader follows one entry at a
+//! time, and compares how long its own write takes with how long the other voters take to commit the entry without it. Both times come
+//! from the same entry and the same clock. Disks that are all slow, or a busy machine, delay both. If the others are not a quorum, they
+//! commit nothing alone, and the leader's disk never counts as slow.
+
+use raft::RaftLog;
+use tollgate_limiter::Nanos;
+
+use super::ELECTION_TICKS;
+use crate::log::Log;
+
+/// A write is late if it takes this many times as long as the quorum. A write can wait for the sync before it, so even equal disks
+/// differ by a factor of two.
+const LATE_FACTOR: u64 = 4;
+
+/// A write is late only if it also takes this much longer than the quorum. Less is not worth an election.
+const LATE_BY: Nanos = Nanos::from_millis(100);
+
+/// The disk is slow after this many ticks with a late write, unless a write was on time in between.
+const LATE_TICKS: u64 = 2 * ELECTION_TICKS as u64;
+
+/// How the leader's writes compare with those of the other voters.
+#[derive(Default)]
+pub(super) struct DiskLag {
+    probe: Option<Probe>,
+    last_index: u64,
+    late_ticks: u64,
+}
+
+/// An entry that is not durable on the leader yet.
+struct Probe {
+    index: u64,
+    written_at: Nanos,
+    /// How long the other voters took to commit it.
+    quorum_took: Option<Nanos>,
+}
+
+/// The times of a late write.
+pub(super) struct LateWrite {
+    /// How long the leader's disk has taken so far.
+    pub open_for: Nanos,
+    /// How long the other voters took.
+    pub quorum_took: Nanos,
+}
+
+impl DiskLag {
+    /// Follows the leader's log. Call it whenever the log may have changed.
+    pub fn follow(&mut self, log: &RaftLog<Log>, now: Nanos) {
+        if let Some(done) = self.probe.take_if(|probe| probe.index <= log.persisted)
+            && done.late(now).is_none()
+        {
+            self.late_ticks = 0;
+        }
+        let last_index = log.last_index();
+        match &mut self.probe {
+            Some(probe) if probe.index <= log.committed => {
+                probe.quorum_took.get_or_insert(now.saturating_sub(probe.written_at));
+            }
+            None if last_index > self.last_index => {
+                self.probe = Some(Probe { index: last_index, written_at: now, quorum_took: None });
+            }
+            _ => {}
+        }
+        self.last_index = last_index;
+    }
+
+    /// Counts a tick. Returns the current write if the disk is slow. A process that was paused counts the pause as one tick.
+    pub fn tick(&mut self, now: Nanos) -> Option<LateWrite> {
+        let late = self.probe.as_ref()?.late(now)?;
+        self.late_ticks += 1;
+        (self.late_ticks >= LATE_TICKS).then_some(late)
+    }
+}
+
+impl Probe {
+    fn late(&self, now: Nanos) -> Option<LateWrite> {
+        let (open_for, quorum_took) = (now.saturating_sub(self.written_at), self.quorum_took?);
+        let is_late = open_for.0 / LATE_FACTOR >= quorum_took.0 && open_for >= quorum_took + LATE_BY;
+        is_late.then_some(LateWrite { open_for, quorum_took })
+    }
+}

@@ -1,0 +1,111 @@
+//! A leader hands over if its own disk delays the cluster, and only then.
+
+use tollgate_replica::{members::NodeId, replica::Event};
+
+use crate::{cluster::Cluster, with_seeds, words::*};
+
+/// An idle cluster with a resource, its leader, and its followers.
+fn settled(seed: u64, size: u64) -> (Cluster, NodeId, Vec<NodeId>) {
+    let mut cluster = Cluster::found(seed, size);
+    cluster.ask(create(1_000));
+    cluster.run(1_000);
+    let leader = cluster.elect();
+    (cluster, leader, (1..=size).filter(|id| *id != leader).collect())
+}
+
+/// Requests a permit every 100 ms. Returns how many terms have begun meanwhile.
+fn elections_under_load(cluster: &mut Cluster, ms: u64) -> u64 {
+    let term = |cluster: &mut Cluster| {
+        let leader = cluster.elect();
+        cluster.replica(leader).status().term
+    };
+    let before = term(cluster);
+    for _ in 0..ms / 100 {
+        let leader = cluster.elect();
+        cluster.call(leader, acquire(""));
+        cluster.run(100);
+    }
+    term(cluster) - before
+}
+
+/// How long a permit takes, in simulated milliseconds.
+fn latency_ms(cluster: &mut Cluster) -> u64 {
+    let began_ms = cluster.now_ms;
+    granted(&cluster.ask(acquire("")));
+    cluster.now_ms - began_ms
+}
+
+#[test]
+fn a_leader_with_a_slow_disk_hands_over_once() {
+    with_seeds(|seed| {
+        let (mut cluster, slow, _) = settled(seed, 3);
+        cluster.set_write_delay(slow, [300, 600, 3_000, 60_000][seed as usize % 4]);
+        assert_eq!(elections_under_load(&mut cluster, 3_000), 1, "seed {seed}");
+        assert!(latency_ms(&mut cluster) < 50, "seed {seed}");
+        assert_eq!(elections_under_load(&mut cluster, 7_000), 0, "seed {seed}");
+    });
+}
+
+#[test]
+fn leadership_goes_to_a_fast_disk() {
+    with_seeds(|seed| {
+        let (mut cluster, leader, followers) = settled(seed, 5);
+        for slow in [leader, followers[seed as usize % 4]] {
+            cluster.set_write_delay(slow, 600);
+        }
+        assert_eq!(elections_under_load(&mut cluster, 5_000), 1, "seed {seed}");
+        assert!(latency_ms(&mut cluster) < 50, "seed {seed}");
+    });
+}
+
+#[test]
+fn a_request_that_is_open_at_the_handover_is_granted_once() {
+    with_seeds(|seed| {
+        let (mut cluster, slow, _) = settled(seed, 3);
+        cluster.set_write_delay(slow, 60_000);
+        cluster.call(slow, acquire("open"));
+        cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|id| id != slow));
+        let retried = cluster.ask(acquire_attempt("open", 2));
+        assert!(granted(&retried).replayed, "seed {seed}");
+        assert_eq!(holders(&cluster.ask(usage())), [granted(&retried).permit], "seed {seed}");
+    });
+}
+
+#[test]
+fn the_leader_stays_unless_a_quorum_of_others_is_much_faster() {
+    // The delays of the leader's disk and of the followers' disks.
+    let cases: [(u64, &[u64]); 8] = [
+        (400, &[400, 400]),
+        (400, &[150, 150]),
+        (600, &[0, 400]),
+        (0, &[0, 3_000]),
+        (0, &[400, 400]),
+        (60, &[0, 0]),
+        (400, &[0]),
+        (600, &[]),
+    ];
+    for (seed, (own, others)) in (1..).zip(cases) {
+        let (mut cluster, leader, followers) = settled(seed, 1 + others.len() as u64);
+        cluster.set_write_delay(leader, own);
+        followers.iter().zip(others).for_each(|(id, delay)| cluster.set_write_delay(*id, *delay));
+        assert_eq!(elections_under_load(&mut cluster, 10_000), 0, "{own} ms and {others:?}");
+    }
+}
+
+#[test]
+fn the_leader_stays_after_stalls_with_fast_writes_between_them() {
+    let (mut cluster, leader, _) = settled(1, 3);
+    for delay_ms in [800, 0].repeat(10) {
+        cluster.set_write_delay(leader, delay_ms);
+        assert!(latency_ms(&mut cluster) >= delay_ms);
+        assert_eq!(cluster.elect(), leader);
+    }
+}
+
+#[test]
+fn a_slow_leader_does_not_hand_over_to_full_disks() {
+    let (mut cluster, leader, followers) = settled(1, 3);
+    followers.iter().for_each(|id| cluster.inject(*id, Event::DiskSpace { low: true }));
+    cluster.set_write_delay(leader, 600);
+    assert_eq!(elections_under_load(&mut cluster, 10_000), 0);
+}
