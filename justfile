@@ -43,10 +43,6 @@ ci:
 kill-leaders COUNT="10":
     TOLLGATE_LEADER_KILLS={{ COUNT }} tests/python/run test_leader_kill.py
 
-# Random faults on simulated clusters, seed by seed; a failure names its seed
-faults FIRST="1" COUNT="1000":
-    TOLLGATE_SEED={{ FIRST }} TOLLGATE_SEEDS={{ COUNT }} cargo test --package tollgate-replica --test replica whatever
-
 # Real processes under random faults for so many minutes; writes a report
 torture MINUTES="10" SEED="" REPORT="target/torture.md":
     cargo build --profile production --workspace --bins

@@ -54,6 +54,7 @@ pub struct Calls {
 struct OpenCall {
     asker: Asker,
     node: NodeId,
+    sent_at: Nanos,
     // Taken by the node when it arrives.
     call: Option<Call>,
     // It may be held until its turn comes.
@@ -68,6 +69,16 @@ struct OpenCall {
     is_at_node: bool,
     // It asks since then how the node reads what a vendor answered to the call of this permit.
     reading: Option<PermitId>,
+}
+
+impl Calls {
+    /// A call from before this time that may not wait for its turn, and to which the node has not replied.
+    pub(super) fn unanswered(&self, node: NodeId, sent_before: Nanos) -> Option<CallNumber> {
+        let is_overdue = |open: &OpenCall| {
+            open.node == node && open.is_at_node && !open.may_wait && open.sent_at < sent_before
+        };
+        self.open.iter().find(|(_, open)| is_overdue(open)).map(|(number, _)| *number)
+    }
 }
 
 impl World {
@@ -118,6 +129,7 @@ impl World {
         let open = OpenCall {
             asker,
             node,
+            sent_at: self.now,
             may_wait: call.wait().is_some(),
             call: Some(call),
             op,

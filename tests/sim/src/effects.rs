@@ -62,7 +62,12 @@ impl World {
                 self.agenda.plan(self.now + takes, Planned::SnapshotSaved(process, machine.index()));
             }
             Effect::Reply { caller: TRANSFER, .. } => self.transfer_was_answered(id),
-            Effect::Reply { caller, result, .. } => self.answer(caller, result),
+            Effect::Reply { caller, result, .. } => {
+                if let Err(error) = &result {
+                    self.check_refusal(id, error);
+                }
+                self.answer(caller, result);
+            }
             Effect::Beat { index, digest, disk_is_low } => {
                 let Some((reading, rules, echoes)) = self.nodes.get(&id).and_then(|node| {
                     let running = node.running.as_ref()?;

@@ -7,7 +7,7 @@
 //!   [`crashes`], [`healing`], [`handovers`] and [`process_lifecycle`] say what becomes of it; [`observations`] records it. Beneath it are [`network`],
 //!   [`disk`] and [`clock`]; a [`node`] puts them around a replica, whose [`applied_entries`] is recorded.
 //! * [`client`] and [`operator`]: who asks.
-//! * [`run`]: a scenario run and judged by the checkers of [`check`]; [`minimise`] shortens those that fail, and
+//! * [`run`]: a scenario run and judged by the checkers of [`check`]; [`service`] checks the cluster after healing; [`minimise`] shortens those that fail, and
 //!   [`regressions`] keeps them. [`coverage`] counts what happened, so that nobody mistakes a workload that never reaches a
 //!   bug for a system without one.
 //!
@@ -46,6 +46,7 @@ pub mod regressions;
 pub mod run;
 pub mod scenario;
 pub mod seeded_bugs;
+mod service;
 pub mod trace;
 pub mod vendor;
 mod words;

@@ -6,7 +6,6 @@ use crate::check::{self, Violation};
 
 use super::{
     coverage::Coverage,
-    healing::WELL_AFTER,
     scenario::Scenario,
     world::{Failure, World},
 };
@@ -93,9 +92,10 @@ impl World {
     /// What must hold at the end of a run in liveness mode: a leader serves, and all members run and have applied the same.
     fn check_liveness(&mut self) {
         let Some(ending) = self.history.ending.clone() else { return };
-        if ending.healed_at.is_none_or(|healed_at| ending.at < healed_at + WELL_AFTER) {
+        if !self.must_be_well() {
             return;
         }
+        self.check_replies();
         match self.has_converged() {
             true => self.coverage.hit("converged after healing"),
             false => {

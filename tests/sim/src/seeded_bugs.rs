@@ -361,4 +361,16 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         checks: &["L3"],
         seed: 4,
     },
+    SeededBug {
+        name: "low-disk-stays",
+        what: "A node whose disk was low never notices that it has room again.",
+        checks: &["service"],
+        seed: 6,
+    },
+    SeededBug {
+        name: "handover-never-ends",
+        what: "A node that has handed over proposes nothing when it leads again.",
+        checks: &["service"],
+        seed: 2,
+    },
 ];

@@ -57,8 +57,17 @@ pub struct Failure {
 }
 
 /// What the simulator itself looks at, besides what checkers do. `CONTRIBUTING.md` explains them.
-pub const OWN_CHECKS: &[&str] =
-    &["convergence", "determinism", "harness", "membership", "messages", "panic", "start", "survival"];
+pub const OWN_CHECKS: &[&str] = &[
+    "convergence",
+    "determinism",
+    "harness",
+    "membership",
+    "messages",
+    "panic",
+    "service",
+    "start",
+    "survival",
+];
 
 impl Failure {
     /// Whether it is meant by the name of a check or of a checker.

@@ -9,7 +9,7 @@
 //! nobody.)
 
 use raft::{INVALID_ID, StateRole};
-use tollgate_limiter::Nanos;
+use tollgate_limiter::{Nanos, seeded_bug};
 use tracing::{info, warn};
 
 use super::{
@@ -163,6 +163,9 @@ impl<C> Replica<C> {
                     Purpose::Transfer(_) | Purpose::Removal(_) => !leads && leader != INVALID_ID,
                 }
         };
+        if seeded_bug!("handover-never-ends") && !self.is_shutting_down {
+            return;
+        }
         let Some(over) = self.handover.take_if(is_over) else { return };
         let to = over.to.unwrap_or_default();
         match over.purpose {

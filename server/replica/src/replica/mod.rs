@@ -338,7 +338,7 @@ impl<C> Replica<C> {
 
     /// Reports a change to the peers at once: a leader whose disk becomes low at the same time should not hand over to this node.
     fn set_disk_is_low(&mut self, is_low: bool) {
-        if self.disk_is_low != is_low {
+        if self.disk_is_low != is_low && (is_low || !seeded_bug!("low-disk-stays")) {
             self.disk_is_low = is_low;
             self.beat();
         }

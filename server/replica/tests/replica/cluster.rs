@@ -43,8 +43,6 @@ pub struct Carried {
 /// The whole world.
 pub struct Cluster {
     pub now_ms: u64,
-    /// Whether a write may take long.
-    pub slow_disks: bool,
     /// Whether nodes tell each other what their wall clocks show.
     pub tells_time: bool,
     /// Commands that leaders have proposed and applied.
@@ -114,7 +112,6 @@ impl Cluster {
         let members = (1..=size).map(|id| (id, member(id))).collect();
         let mut cluster = Cluster {
             now_ms: BEGINNING_MS,
-            slow_disks: false,
             tells_time: true,
             commands: 0,
             given_back: 0,
@@ -367,26 +364,6 @@ impl Cluster {
         assert_eq!(digests.len(), 1, "seed {}: the nodes have diverged", self.seed);
     }
 
-    /// As [`Cluster::converge`], without the nodes that are no members.
-    pub fn converge_within_members(&mut self) {
-        let leader = self.elect();
-        let members = self.replica(leader).machine().members().clone();
-        for id in self.nodes.keys().copied().filter(|id| !members.by_id.contains_key(id)).collect::<Vec<_>>()
-        {
-            self.node_mut(id).replica = None;
-        }
-        self.converge();
-    }
-
-    /// How much has been planned so far.
-    pub fn plans(&self) -> u64 {
-        self.plans
-    }
-
-    pub fn is_up(&self, id: NodeId) -> bool {
-        self.nodes[&id].replica.is_some()
-    }
-
     fn alive(&self) -> impl Iterator<Item = (NodeId, &Replica<CallNumber>)> {
         self.nodes.iter().filter_map(|(id, node)| Some((*id, node.replica.as_ref()?)))
     }
@@ -483,10 +460,7 @@ impl Cluster {
             Effect::Write(batch) => {
                 let number = batch.number;
                 self.node_mut(id).disk.write_unsynced(batch);
-                // A disk that is slow now and then leaves time for crashes in between.
-                let is_slow = self.slow_disks && self.draw(16) == 0;
-                let slow = if is_slow { self.draw(200) } else { 0 };
-                let delay = 1 + self.draw(4) + slow + self.nodes[&id].write_delay_ms;
+                let delay = 1 + self.draw(4) + self.nodes[&id].write_delay_ms;
                 self.plan(delay, Planned::Persisted(process, number));
             }
             Effect::TakeSnapshot(machine) => {
@@ -578,7 +552,7 @@ impl Cluster {
     }
 
     /// A number below `bound`: xorshift64* (Vigna 2016).
-    pub fn draw(&mut self, bound: u64) -> u64 {
+    fn draw(&mut self, bound: u64) -> u64 {
         self.random |= 1;
         self.random ^= self.random >> 12;
         self.random ^= self.random << 25;

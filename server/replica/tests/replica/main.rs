@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends at its first surprise")]
 
-mod chaos;
 mod cluster;
 mod coalescing;
 mod disk_space;
