@@ -9,6 +9,7 @@
 //! * [`leadership`]: the state that only a leader has, and how it proposes.
 //! * [`packing`]: which commands go into the next entry.
 //! * [`waiting`]: requests that wait for their turn, and when they are proposed; [`waiters`] holds them.
+//! * [`catch_up`]: turns that came between two entries.
 //! * [`ready`]: processes Raft's `Ready` (messages, writes, committed entries), and the moment at which each part may leave.
 //! * [`apply`]: applies committed entries to the machine, and replies with its answers.
 //! * [`queue_figures`]: the waiting requests in a resource's usage figures.
@@ -35,6 +36,7 @@ mod access;
 mod apply;
 mod apply_observer;
 mod arrivals;
+mod catch_up;
 mod event;
 mod in_flight;
 mod leadership;

@@ -17,7 +17,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use tollgate_limiter::{
-    Acquire, Command, CommandOutcome, CommandResult, Freed, Nanos, ResourceName, WallTime, seeded_bug,
+    Acquire, Command, CommandOutcome, CommandResult, Freed, Nanos, ResourceName, seeded_bug,
 };
 use tollgate_queue::{Bound, Full, MAX_WAITERS, QueueTime, Turn, Waiter};
 
@@ -37,13 +37,6 @@ use super::{
 
 /// Waiting requests whose turn comes in one entry, at most; the others' turn comes in the next one.
 const TURNS_MAX: usize = 256;
-
-/// How far back a turn is granted that came since the last entry: longer than a round through the log takes on slow disks. Where grants are
-/// closer together than this, so many come at once.
-const CATCH_UP_MAX: Nanos = Nanos::from_millis(50);
-
-/// Turns that are granted so at once, each in an entry of its own.
-const CATCH_UP_TURNS_MAX: usize = 64;
 
 /// When to try again, at the earliest, after the queue was full.
 const QUEUE_FULL_RETRY_AFTER: Nanos = Nanos::from_secs(1);
@@ -94,32 +87,6 @@ impl<C> Replica<C> {
                 let about = About::Acquire(acquire);
                 let result = Err(refuse(bound));
                 self.effects.push(Effect::Reply { caller: caller.reply_to, result, about });
-            }
-        }
-    }
-
-    /// Proposes the turns that came since the last entry was packed where a bucket would lose their rate, each in an entry that
-    /// is stamped with the moment of the turn. One turn in each round through the log would give those who wait a fraction of the
-    /// rate. To everybody else such an entry is one that took a little longer to reach a quorum.
-    pub(super) fn catch_up(&mut self, moment: QueueTime, wall_at_most: WallTime) {
-        let limiter = self.machine.limiter();
-        let Some(Leadership { waiters, proposals, .. }) = &mut self.leadership else { return };
-        // Time never goes back in the log.
-        let last = proposals.back().map_or(limiter.now(), |proposal| proposal.entry.stamp.max(limiter.now()));
-        let passed = moment.stamp.cluster.since(last.cluster).min(CATCH_UP_MAX);
-        if self.disk_is_low || passed.is_zero() || seeded_bug!("one-turn-a-round") {
-            return;
-        }
-        let in_flight = InFlight { limiter, proposals, draft: None };
-        let turns = waiters.catch_up(moment.before(passed), moment, CATCH_UP_TURNS_MAX, &in_flight);
-        for turn in turns {
-            match turn {
-                Turn::Go { waiter, alternative, at, .. } => {
-                    let mut draft = Draft::with_room(1);
-                    self.propose_waiter(waiter, alternative, at, &mut draft);
-                    self.propose_entry(draft, at, wall_at_most);
-                }
-                Turn::Done { waiter, answer, .. } => self.end_wait(waiter, answer, moment),
             }
         }
     }
@@ -176,7 +143,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn propose_waiter(
+    pub(super) fn propose_waiter(
         &mut self,
         waiter: Waiter<WaitingCaller<C>>,
         alternative: u32,
@@ -206,7 +173,12 @@ impl<C> Replica<C> {
         self.reply(caller.reply_to, Err(ReplicaError::TokenEnded));
     }
 
-    fn end_wait(&mut self, waiter: Waiter<WaitingCaller<C>>, answer: CommandResult, moment: QueueTime) {
+    pub(super) fn end_wait(
+        &mut self,
+        waiter: Waiter<WaitingCaller<C>>,
+        answer: CommandResult,
+        moment: QueueTime,
+    ) {
         let Waiter { acquire, caller, .. } = waiter;
         let waited = caller.waited(moment.monotonic);
         self.send_answer(caller, Box::new(answer), waited, About::Acquire(acquire));

@@ -149,6 +149,34 @@ fn a_small_bucket_gives_its_whole_rate_though_it_keeps_room_for_late_calls() {
     }
 }
 
+#[test]
+fn an_urgent_request_that_arrives_during_a_stall_gets_the_first_turn_after_it() {
+    with_seeds(|seed| {
+        assert_eq!(overtaken_after_a_stall(seed), 0, "seed {seed}");
+        assert!(seeded_bugs::with("catch-up-overtakes", || overtaken_after_a_stall(seed)) > 0, "seed {seed}");
+    });
+}
+
+/// How many requests get a turn after the arrival of a more urgent one, and before its grant.
+fn overtaken_after_a_stall(seed: u64) -> usize {
+    let mut cluster = Cluster::found(seed, 1);
+    let bucket = LimitKind::LeakyBucket(LeakyBucket { amount: 100, period: Nanos::from_secs(1) });
+    let leader = define(&mut cluster, with_limit("paced", bucket));
+    let others: Vec<_> = (0..50).map(|_| cluster.call(leader, waiting("", MINUTE_MS))).collect();
+    cluster.run(100);
+    cluster.set_write_delay(leader, 400);
+    cluster.run(100);
+    let urgent =
+        cluster.call(leader, with(waiting("", MINUTE_MS), |acquire| acquire.priority = Priority::High));
+    granted_after(&mut cluster, urgent);
+    let permit = granted(reply(&cluster, urgent).unwrap()).permit;
+    let has_overtaken = |other: &&Reply| {
+        matches!(other, Reply::Command { waited, .. } if *waited > Nanos::from_millis(200))
+            && granted(other).permit < permit
+    };
+    others.iter().filter_map(|call| reply(&cluster, *call)).filter(has_overtaken).count()
+}
+
 /// Of 700 a second.
 fn granted_in_half_a_second(seed: u64, bucket: &LimitKind) -> usize {
     let mut cluster = Cluster::found(seed, 3);

@@ -1,0 +1,82 @@
+//! Grants the turns that came between two entries, so that a bucket does not lose its rate while the log is busy.
+
+use tollgate_limiter::{Acquire, Command, CommandOutcome, Nanos, WallTime, seeded_bug};
+use tollgate_queue::{QueueTime, Turn};
+
+use super::{
+    Replica,
+    in_flight::InFlight,
+    leadership::Leadership,
+    packing::{Draft, Queued, Request, named},
+    waiters::WaitingCaller,
+};
+
+/// How far back a turn is granted that came since the last entry: longer than a round through the log takes on slow disks. Where grants are
+/// closer together than this, so many come at once.
+const CATCH_UP_MAX: Nanos = Nanos::from_millis(50);
+
+/// The maximum number of turns in one catch-up. Each has its own entry.
+const CATCH_UP_TURNS_MAX: usize = 64;
+
+impl<C> Replica<C> {
+    /// Proposes the turns that came since the last entry was packed where a bucket would lose their rate, each in an entry that
+    /// is stamped with the moment of the turn. One turn in each round through the log would give those who wait a fraction of the
+    /// rate. To everybody else such an entry is one that took a little longer to reach a quorum.
+    pub(super) fn catch_up(&mut self, moment: QueueTime, wall_at_most: WallTime) {
+        let limiter = self.machine.limiter();
+        let Some(Leadership { proposals, .. }) = &self.leadership else { return };
+        // Time never goes back in the log.
+        let last = proposals.back().map_or(limiter.now(), |proposal| proposal.entry.stamp.max(limiter.now()));
+        let passed = moment.stamp.cluster.since(last.cluster).min(CATCH_UP_MAX);
+        if self.disk_is_low || passed.is_zero() || seeded_bug!("one-turn-a-round") {
+            return;
+        }
+        if passed == CATCH_UP_MAX && !seeded_bug!("catch-up-overtakes") {
+            self.enter_held_back(moment, passed);
+        }
+        let Some(Leadership { waiters, proposals, .. }) = &mut self.leadership else { return };
+        let in_flight = InFlight { limiter: self.machine.limiter(), proposals, draft: None };
+        let turns = waiters.catch_up(moment.before(passed), moment, CATCH_UP_TURNS_MAX, &in_flight);
+        for turn in turns {
+            match turn {
+                Turn::Go { waiter, alternative, at, .. } => {
+                    let mut draft = Draft::with_room(1);
+                    self.propose_waiter(waiter, alternative, at, &mut draft);
+                    self.propose_entry(draft, at, wall_at_most);
+                }
+                Turn::Done { waiter, answer, .. } => self.end_wait(waiter, answer, moment),
+            }
+        }
+    }
+
+    /// After a stall, the queue of commands holds requests that arrived before the turns of the last `passed`. Those that are going
+    /// to wait enter the waiting queue as of the first of these turns, so that no less urgent request takes the turns from them.
+    fn enter_held_back(&mut self, moment: QueueTime, passed: Nanos) {
+        let Some(Leadership { queue, waiters, .. }) = &mut self.leadership else { return };
+        if waiters.queue.is_empty() {
+            return;
+        }
+        let limiter = self.machine.limiter();
+        let will_wait = |acquire: &Acquire, caller: &WaitingCaller<C>| {
+            caller.waited(moment.monotonic) >= caller.waited_before() + passed
+                && waiters.is_expected(caller)
+                && named(acquire).any(|resource| waiters.has_waiters(resource))
+                && limiter.refusal(moment.stamp, acquire).is_none_or(|answer| {
+                    matches!(answer, Ok(CommandOutcome::Denied(_))) && caller.is_patient(moment.monotonic)
+                })
+        };
+        let mut held_back = Vec::new();
+        for queued in std::mem::take(queue) {
+            match queued {
+                // A retry first waits for the result of its earlier try.
+                Queued { command: Command::Acquire(acquire), attempt, caller: Some(caller) }
+                    if attempt < 2 && will_wait(&acquire, &caller) =>
+                {
+                    held_back.push(Request { acquire, attempt, caller });
+                }
+                other => queue.push_back(other),
+            }
+        }
+        held_back.into_iter().for_each(|request| self.enter(request, moment.before(passed)));
+    }
+}
