@@ -128,9 +128,7 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
             CallError::Failed { error, tries } => write!(f, "failed in {tries} tries: {error}"),
             CallError::Limited { answer, tries } => write!(f, "refused for a limit, try {tries}: {answer}"),
             CallError::TimedOut { after, tries } => write!(f, "no answer within {after:?}, try {tries}"),
-            CallError::MadeBefore => {
-                f.write_str("another worker made the call, and its outcome is unknown")
-            }
+            CallError::MadeBefore => f.write_str("another worker made the call, and its outcome is unknown"),
             CallError::Stopped { tries: 0 } => f.write_str("stopped before it began"),
             CallError::Stopped { tries } => write!(f, "stopped before it was tried again, after {tries}"),
             CallError::LeaseLost { tries } => write!(f, "stopped: the permit's lease was lost, try {tries}"),

@@ -33,7 +33,7 @@ pub(super) enum Bottleneck {
     /// A limit, or a budget's share of it.
     Limit { limit: LimitName, budget: Option<BudgetCause> },
     /// The vendor refused these calls, so that they are paused or paced.
-    ReplicaError(CallScope),
+    Refusal(CallScope),
 }
 
 /// Why calls can never be granted.
@@ -49,7 +49,7 @@ impl Bottleneck {
         if let DenialReason::Paused { calls: Some(calls), .. }
         | DenialReason::Paced { calls: Some(calls), .. } = &denial.reason
         {
-            return Some(Bottleneck::ReplicaError(CallScope::clone(calls)));
+            return Some(Bottleneck::Refusal(CallScope::clone(calls)));
         }
         let limit = denial.limit.clone()?;
         let budget =
@@ -60,7 +60,7 @@ impl Bottleneck {
     pub fn limit(&self) -> Option<&LimitName> {
         match self {
             Bottleneck::Limit { limit, .. } => Some(limit),
-            Bottleneck::ReplicaError(_) => None,
+            Bottleneck::Refusal(_) => None,
         }
     }
 }
@@ -140,7 +140,7 @@ impl CallGroup {
             _ => (None, None),
         };
         let refused = match self.longest_delay(|_| true) {
-            Some(Bottleneck::ReplicaError(calls)) => Some(calls.clone()),
+            Some(Bottleneck::Refusal(calls)) => Some(calls.clone()),
             _ => None,
         };
         let duration = self.ends_at.since(began.cluster);

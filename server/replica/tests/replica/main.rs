@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends at its first surprise")]
 
-mod chaos;
 mod cluster;
 mod coalescing;
 mod disk_space;
@@ -15,6 +14,7 @@ mod history;
 mod journal;
 mod members;
 mod messages;
+mod slow_disks;
 mod time;
 mod tokens;
 mod upgrade;

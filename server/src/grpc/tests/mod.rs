@@ -56,13 +56,15 @@ const THIS: NodeId = 1;
 /// The reply of the replica; `None`: it never replies.
 pub(crate) type Played = Option<Result<Reply, ReplicaError>>;
 
+type Unanswered = (Call, OpenCall<ReplySender>);
+
 /// A node that is served, and the calls that reached its replica. It stops when this is dropped.
 pub(crate) struct Rig {
     channel: Channel,
     pub(crate) node: Node,
     pub(crate) calls: Arc<Mutex<Vec<Call>>>,
     /// Calls to which the replica does not reply.
-    pub(crate) open: Arc<Mutex<Vec<(Call, OpenCall<ReplySender>)>>>,
+    pub(crate) open: Arc<Mutex<Vec<Unanswered>>>,
     status: watch::Sender<Status>,
     tasks: [JoinHandle<()>; 2],
 }
