@@ -33,7 +33,7 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for SmallBuffer
     type Decoder = ProstDecoder<U>;
 
     fn encoder(&mut self) -> RoomyEncoder<T> {
-        RoomyEncoder { last_length: 0, message: PhantomData }
+        RoomyEncoder { last_length: BUFFER_BYTES, message: PhantomData }
     }
 
     fn decoder(&mut self) -> ProstDecoder<U> {
@@ -41,7 +41,8 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for SmallBuffer
     }
 }
 
-/// Makes room for a message at once, not step by step: in a stream, for as much as the one before it took.
+/// Encodes into a `Vec` as long as the previous message, and copies that. prost writes numbers byte by byte, and tonic's buffer
+/// calls `memcpy` for each byte.
 pub struct RoomyEncoder<T> {
     last_length: usize,
     message: PhantomData<T>,
@@ -52,11 +53,11 @@ impl<T: Message> Encoder for RoomyEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // `encode` counts the length once more, which is much of its work: in a stream the last one will do.
-        buffer.reserve(if self.last_length == 0 { message.encoded_len() } else { self.last_length });
-        let room = buffer.remaining_mut();
-        message.encode(buffer).map_err(|error| Status::internal(error.to_string()))?;
-        self.last_length = room - buffer.remaining_mut();
+        let mut bytes = Vec::with_capacity(self.last_length);
+        // `encode` would compute the length first, which is much of its work.
+        message.encode_raw(&mut bytes);
+        buffer.put_slice(&bytes);
+        self.last_length = bytes.len();
         Ok(())
     }
 

@@ -107,13 +107,15 @@ impl Router {
     }
 
     /// Sends the call to one leader after another, until there is a final reply.
-    async fn route(&self, call: &mut RoutedCall) -> ReplyResult {
+    ///
+    /// # Errors
+    ///
+    /// As [`Router::call`].
+    pub async fn route(&self, call: &mut RoutedCall) -> ReplyResult {
         loop {
-            if call.is_retry && call.retry_deadline().bound(tokio::time::sleep(RETRY_PAUSE)).await.is_none() {
-                return Err(call.error_without_leader());
-            }
-            let Some(leader) = self.leader(call.leader_hint, call.retry_deadline()).await else {
-                return Err(call.error_without_leader());
+            let leader = match self.known_leader().filter(|_| !call.is_retry) {
+                Some(leader) => leader,
+                None => Box::pin(self.find_leader(call)).await.ok_or_else(|| call.error_without_leader())?,
             };
             let replies = self.send(leader, vec![call.attempt(Deadline::now())]);
             let reply = in_time(call.deadline(), replies.only()).await;
@@ -123,13 +125,17 @@ impl Router {
         }
     }
 
-    /// The node that the last reply named as the leader; else the leader that this node knows, or learns of in time.
-    async fn leader(&self, hint: Option<NodeId>, retry_deadline: Deadline) -> Option<NodeId> {
-        if let Some(leader) = hint.or(self.known_leader()) {
+    /// The node that the last reply named as the leader; else the leader that this node knows, or learns of in time. A retry
+    /// pauses first.
+    async fn find_leader(&self, call: &RoutedCall) -> Option<NodeId> {
+        if call.is_retry {
+            call.retry_deadline().bound(tokio::time::sleep(RETRY_PAUSE)).await?;
+        }
+        if let Some(leader) = call.leader_hint.or(self.known_leader()) {
             return Some(leader);
         }
         let mut status = self.status.clone();
-        retry_deadline.bound(status.wait_for(|status| status.leader.is_some())).await?.ok()?.leader
+        call.retry_deadline().bound(status.wait_for(|status| status.leader.is_some())).await?.ok()?.leader
     }
 
     fn known_leader(&self) -> Option<NodeId> {

@@ -205,6 +205,7 @@ impl Server {
             contacts: transport.contacts(),
             presets: Arc::new(presets),
             allowed_hosts: config.allowed_hosts.clone().into(),
+            redirect_clients: config.redirect_clients,
             traces,
             unknown_vendors: UnknownVendors::default(),
             nearest_name: Arc::new(Semaphore::new(1)),

@@ -14,7 +14,11 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use tokio::runtime::{Builder, Handle};
+use tokio::{
+    runtime::{Builder, Handle},
+    sync::Semaphore,
+    task::yield_now,
+};
 use tokio_util::sync::CancellationToken;
 
 /// The most threads that a configuration can ask for.
@@ -22,6 +26,10 @@ pub const COUNT_MAX: usize = 256;
 
 /// The ordered thread cannot keep more threads than this busy.
 const DEFAULT_COUNT_MAX: usize = 16;
+
+/// New connections that a thread starts in one round of its tasks. When thousands come at once, their handshakes take turns with the
+/// calls on older connections.
+const STARTS_PER_ROUND: usize = 16;
 
 /// One thread for each core that the process may use, by its affinity and its cgroup, except the core of the ordered thread.
 pub fn default_count() -> usize {
@@ -37,18 +45,16 @@ pub struct ThreadPool {
 
 /// The runtimes of one or more threads, with their load. Cheap to clone.
 #[derive(Clone)]
-pub struct Threads(Arc<[Thread]>);
+pub struct Threads(Arc<[Arc<Thread>]>);
 
 struct Thread {
     runtime: Handle,
-    seats: AtomicUsize,
+    tasks: AtomicUsize,
+    starts: Semaphore,
 }
 
-/// Counts one connection or stream on a thread, until it is dropped.
-pub struct Seat {
-    threads: Threads,
-    index: usize,
-}
+/// Counts a task on a thread, until it is dropped.
+struct Seat(Arc<Thread>);
 
 impl ThreadPool {
     /// Starts `count` threads, at least one.
@@ -91,10 +97,15 @@ impl Threads {
     }
 
     fn of(runtimes: impl IntoIterator<Item = Handle>) -> Threads {
-        Threads(runtimes.into_iter().map(|runtime| Thread { runtime, seats: AtomicUsize::new(0) }).collect())
+        let thread = |runtime| Thread {
+            runtime,
+            tasks: AtomicUsize::new(0),
+            starts: Semaphore::new(STARTS_PER_ROUND),
+        };
+        Threads(runtimes.into_iter().map(thread).map(Arc::new).collect())
     }
 
-    /// The runtime of each thread, by index.
+    /// The runtime of each thread.
     pub fn runtimes(&self) -> impl Iterator<Item = &Handle> {
         self.0.iter().map(|thread| &thread.runtime)
     }
@@ -104,48 +115,72 @@ impl Threads {
         &self.0[0].runtime
     }
 
-    /// A seat on the thread with the fewest connections.
-    pub fn least_busy(&self) -> Seat {
-        let index =
-            (0..self.0.len()).min_by_key(|index| self.0[*index].seats.load(Ordering::Relaxed)).unwrap_or(0);
-        self.0[index].seats.fetch_add(1, Ordering::Relaxed);
-        Seat { threads: self.clone(), index }
-    }
-}
-
-impl Seat {
-    /// The index of its thread.
-    pub fn index(&self) -> usize {
-        self.index
-    }
-
-    /// The runtime of its thread.
-    pub fn runtime(&self) -> &Handle {
-        &self.threads.0[self.index].runtime
+    /// Runs a connection or a long stream on the thread that has the fewest of them.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let thread =
+            self.0.iter().min_by_key(|thread| thread.tasks.load(Ordering::Relaxed)).unwrap_or(&self.0[0]);
+        thread.tasks.fetch_add(1, Ordering::Relaxed);
+        let seat = Seat(thread.clone());
+        thread.runtime.spawn(async move {
+            let start = seat.0.starts.acquire().await;
+            yield_now().await;
+            drop(start);
+            task.await;
+            drop(seat);
+        });
     }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.threads.0[self.index].seats.fetch_sub(1, Ordering::Relaxed);
+        self.0.tasks.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
+    use tokio::sync::oneshot;
+
     use super::*;
 
     #[tokio::test]
     async fn a_connection_goes_to_the_thread_with_the_fewest() {
         let pool = ThreadPool::start(3).unwrap();
-        let mut seats: Vec<_> = (0..6).map(|_| pool.threads().least_busy()).collect();
-        assert_eq!(seats.iter().map(Seat::index).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2]);
-        seats.remove(4);
-        let name = pool
-            .threads()
-            .least_busy()
-            .runtime()
-            .spawn(async { thread::current().name().map(str::to_owned) });
-        assert_eq!(name.await.unwrap().as_deref(), Some("connections-1"));
+        let mut names = Vec::new();
+        for lasts in [true, false, true, true, true] {
+            let (name, named) = oneshot::channel();
+            pool.threads().spawn(async move {
+                name.send(thread::current().name().unwrap().replace("connections-", "")).unwrap();
+                if lasts {
+                    pending::<()>().await;
+                }
+            });
+            names.push(named.await.unwrap());
+            while !lasts && pool.threads().0[1].tasks.load(Ordering::Relaxed) > 0 {
+                yield_now().await;
+            }
+        }
+        assert_eq!(names, ["0", "1", "1", "2", "0"]);
+    }
+
+    #[tokio::test]
+    async fn older_tasks_run_between_the_starts_of_a_crowd() {
+        let started = Arc::new(AtomicUsize::new(0));
+        let threads = Threads::current();
+        for _ in 0..1_000 {
+            let started = started.clone();
+            threads.spawn(async move { _ = started.fetch_add(1, Ordering::Relaxed) });
+        }
+        let older = tokio::spawn(async move {
+            let mut rounds = 0;
+            while started.load(Ordering::Relaxed) < 1_000 {
+                rounds += 1;
+                yield_now().await;
+            }
+            rounds
+        });
+        assert!(older.await.unwrap() >= 1_000 / STARTS_PER_ROUND / 2);
     }
 }

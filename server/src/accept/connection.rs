@@ -14,14 +14,10 @@ use tokio::{
     net::TcpStream,
     time::{Sleep, sleep},
 };
-use tonic::transport::server::Connected;
 use tracing::debug;
 
 use super::{Accepted, Holder, OtherSide, Place};
-use crate::{
-    threads::Seat,
-    tls::{LiveTls, MaybeTls},
-};
+use crate::tls::{LiveTls, MaybeTls};
 
 /// How long a client may take for its greeting: the TLS handshake, the HTTP/2 connection preface and the head of the first frame.
 /// Links over satellites need less than 3 s.
@@ -43,7 +39,6 @@ pub struct Connection {
     /// The holder was refused, and is being told so.
     is_over: bool,
     _place: Place,
-    _seat: Seat,
 }
 
 /// The greeting, as far as it was received.
@@ -53,8 +48,8 @@ struct Greeting {
 }
 
 impl Connection {
-    /// Takes a socket over on the current thread, where `seat` counts it. With `tls`, the connection is encrypted.
-    pub fn open(accepted: Accepted, seat: Seat, tls: Option<Arc<LiveTls>>) -> io::Result<Connection> {
+    /// Takes a socket over on the current thread. With `tls`, the connection is encrypted.
+    pub fn open(accepted: Accepted, tls: Option<Arc<LiveTls>>) -> io::Result<Connection> {
         let Accepted { tcp, from, place, holder } = accepted;
         let tcp = TcpStream::from_std(tcp)?;
         if let Err(error) = tcp.set_nodelay(true) {
@@ -62,15 +57,12 @@ impl Connection {
         }
         let greeting = Greeting { received: 0, deadline: Box::pin(sleep(GREETING_MAX)) };
         let stream = MaybeTls::new(tcp, tls);
-        Ok(Connection {
-            stream,
-            from,
-            greeting: Some(greeting),
-            holder,
-            is_over: false,
-            _place: place,
-            _seat: seat,
-        })
+        Ok(Connection { stream, from, greeting: Some(greeting), holder, is_over: false, _place: place })
+    }
+
+    /// What each request knows of the connection.
+    pub fn other_side(&self) -> OtherSide {
+        OtherSide { address: self.from, opening: self.stream.opening(), holder: self.holder.clone() }
     }
 
     /// Before each write: what is written now tells the holder that the connection is refused, and nothing more is read from it.
@@ -146,13 +138,5 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = OtherSide;
-
-    fn connect_info(&self) -> OtherSide {
-        OtherSide { address: self.from, opening: self.stream.opening(), holder: self.holder.clone() }
     }
 }

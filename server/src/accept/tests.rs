@@ -6,17 +6,15 @@ use tokio::{
     time::timeout,
 };
 use tollgate_limiter::TokenId;
-use tonic::transport::server::Connected;
 
 use super::{connection::PREFACE, *};
-use crate::threads::Threads;
 
 const LONG: Duration = Duration::from_secs(3_600);
 
 async fn port(bounds: Bounds) -> (SocketAddr, Counter, impl Stream<Item = io::Result<Connection>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let refused = Counter::default();
-    let open = |accepted| Connection::open(accepted, Threads::current().least_busy(), None);
+    let open = |accepted| Connection::open(accepted, None);
     (listener.local_addr().unwrap(), refused.clone(), incoming(listener, bounds, refused).map(open))
 }
 
@@ -71,7 +69,7 @@ async fn a_token_with_too_many_connections_gets_an_answer_and_is_cut_off() {
     for (token, is_admitted) in [(1, true), (1, true), (1, false), (2, true)] {
         clients.push(TcpStream::connect(at).await.unwrap());
         let mut connection = connections.next().await.unwrap().unwrap();
-        let other_side = connection.connect_info();
+        let other_side = connection.other_side();
         assert_eq!(other_side.admits(TokenId(token)), is_admitted, "{token}");
         connection.write_all(b"answer").await.unwrap();
         let silent = timeout(Duration::from_millis(20), connection.read(&mut [0])).await;

@@ -93,6 +93,7 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
         presets,
         huge_pages: settings.huge_pages.unwrap_or(true),
         connection_threads,
+        redirect_clients: settings.redirect_clients.unwrap_or(true),
         traces,
         log,
     })

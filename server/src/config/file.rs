@@ -31,6 +31,7 @@ fn read_root<'i>(reader: &mut Reader<'i>, mut root: Section<'_, 'i>) -> Settings
         reader.finish(node);
     }
     if let Some(mut listen) = reader.section(&mut root, "listen") {
+        settings.redirect_clients = reader.boolean(&mut listen, "redirect_clients");
         settings.listen_client = listen_address(reader, &mut listen, "client");
         settings.listen_peer = listen_address(reader, &mut listen, "peer");
         settings.listen_http = listen_address(reader, &mut listen, "http");

@@ -37,6 +37,8 @@ pub struct Config {
     pub listen: Listen,
     /// Names by which clients reach this node over HTTP, beside those of the members.
     pub allowed_hosts: Vec<String>,
+    /// Whether responses name the leader's address, to which clients then move.
+    pub redirect_clients: bool,
     /// How its ports are encrypted.
     pub tls: TlsSettings,
     /// Whether clients without a token are refused.

@@ -119,6 +119,12 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_CONNECTION_THREADS", value_name = "N")]
     pub connection_threads: Option<u64>,
 
+    /// Send clients to the leader. With false, they stay on the node that they called: that adds a hop, and spreads their
+    /// connections over all nodes [default: true].
+    #[arg(long, env = "TOLLGATE_REDIRECT_CLIENTS", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          value_name = "BOOL")]
+    pub redirect_clients: Option<bool>,
+
     /// The OTLP/HTTP endpoint of a trace collector, such as http://127.0.0.1:4318 [default: none].
     #[arg(long, env = "TOLLGATE_TRACES_ENDPOINT", value_name = "URL")]
     pub traces_endpoint: Option<String>,
@@ -172,6 +178,7 @@ impl Settings {
             disk_reserve: self.disk_reserve.or(below.disk_reserve),
             presets: if self.presets.is_empty() { below.presets } else { self.presets },
             huge_pages: self.huge_pages.or(below.huge_pages),
+            redirect_clients: self.redirect_clients.or(below.redirect_clients),
             connection_threads: self.connection_threads.or(below.connection_threads),
             traces_endpoint: self.traces_endpoint.or(below.traces_endpoint),
             traces_headers: self.traces_headers.or(below.traces_headers),

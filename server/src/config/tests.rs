@@ -47,6 +47,7 @@ fn the_example_is_valid_and_states_the_defaults() {
         log_format: None,
         join: None,
         huge_pages: None,
+        redirect_clients: None,
         connection_threads: None,
         ..settings
     };

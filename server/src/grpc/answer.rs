@@ -99,7 +99,12 @@ fn name_leader(node: &Node, metadata: &mut MetadataMap) {
     let status = node.status.borrow();
     let Some(leader) = status.leader else { return };
     metadata.insert(LEADER_ID, MetadataValue::<Ascii>::from(leader));
-    let address = status.members.by_id.get(&leader).map(|member| member.client_address.as_str());
+    let address = status
+        .members
+        .by_id
+        .get(&leader)
+        .filter(|_| node.redirect_clients)
+        .map(|member| member.client_address.as_str());
     // The addresses of members were checked, so they are ASCII.
     if let Some(address) = address.and_then(|address| address.parse::<MetadataValue<Ascii>>().ok()) {
         metadata.insert(LEADER, address);

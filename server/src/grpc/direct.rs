@@ -18,7 +18,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt;
 use prost::Message;
-use tollgate_proto::v1::{AcquirePermitRequest, AcquirePermitResponse, permit_service_server::PermitService};
+use tollgate_proto::v1::{AcquirePermitRequest, AcquirePermitResponse};
 use tonic::{Status, body::Body, metadata::MetadataMap, service::Routes};
 use tower::Service;
 use tracing::{Instrument, info_span};
@@ -77,7 +77,13 @@ impl Services {
             return Box::pin(self.generated.call(request));
         }
         let permits = self.permits.clone();
-        Box::pin(async move { Ok(acquire(&permits, request).await.unwrap_or_else(Status::into_http)) })
+        let (head, body) = request.into_parts();
+        let (metadata, extensions) = (MetadataMap::from_headers(head.headers), head.extensions);
+        Box::pin(async move {
+            Ok(acquire(&permits, &metadata, OtherSide::of(&extensions), body)
+                .await
+                .unwrap_or_else(Status::into_http))
+        })
     }
 }
 
@@ -131,13 +137,15 @@ impl Services {
     }
 }
 
-async fn acquire(permits: &Permits, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let (head, body) = request.into_parts();
+async fn acquire(
+    permits: &Permits,
+    metadata: &MetadataMap,
+    other_side: Option<&OtherSide>,
+    body: Body,
+) -> Result<Response<Body>, Status> {
     let message = read(body).await?;
-    let request =
-        tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
-    let (metadata, message, _) = permits.acquire_permit(request).await?.into_parts();
-    let mut response = Response::new(Body::new(ResponseBody::of(&message)?));
+    let (metadata, message, _) = permits.acquire(metadata, other_side, message).await?.into_parts();
+    let mut response = Response::new(Body::new(ResponseBody::of(&message)));
     *response.headers_mut() = metadata.into_headers();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     Ok(response)
@@ -193,14 +201,14 @@ struct ResponseBody {
 }
 
 impl ResponseBody {
-    fn of(message: &AcquirePermitResponse) -> Result<ResponseBody, Status> {
+    fn of(message: &AcquirePermitResponse) -> ResponseBody {
         let length = message.encoded_len();
-        let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
+        let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
         bytes.put_u8(0);
         // This fits: the longest part of a response is a result, and results are bounded.
         bytes.put_u32(length as u32);
-        message.encode(&mut bytes).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(ResponseBody { message: Some(bytes.freeze()), is_over: false })
+        message.encode_raw(&mut bytes);
+        ResponseBody { message: Some(bytes.into()), is_over: false }
     }
 }
 

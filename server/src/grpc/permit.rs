@@ -15,7 +15,7 @@ use tollgate_replica::{
     clock::Deadline,
     replies::ReplyResult,
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 use tracing::info;
 
 use super::{
@@ -52,6 +52,32 @@ impl Permits {
     pub fn new(node: Node) -> Permits {
         Permits { node: Arc::new(node), connection_wait_limit: ConnectionWaitLimit::default() }
     }
+
+    /// Serves `AcquirePermit`, for the generated service and for the fast path.
+    pub(super) async fn acquire(
+        &self,
+        metadata: &MetadataMap,
+        other_side: Option<&OtherSide>,
+        request: v1::AcquirePermitRequest,
+    ) -> Result<Response<v1::AcquirePermitResponse>, Status> {
+        let max_wait = acquire::max_wait(&request);
+        let timeout = timeout_waiting(metadata, max_wait);
+        let traced = self.node.traces.acquire(metadata.as_ref(), &request);
+        let place = self.connection_wait_limit.enter(other_side.map(OtherSide::address), max_wait);
+        let call = fits(&request).and_then(|()| acquire::call(request, queue_wait_max(timeout)));
+        let result = match (call, place) {
+            (Ok(mut call), Ok(_place)) => {
+                call.was_sent_before(previous_attempts(metadata));
+                acquire(&self.node, call, timeout).await
+            }
+            (Err(invalid), _) => Err(invalid.into()),
+            (_, Err(full)) => Err(full),
+        };
+        if let Some(traced) = traced {
+            traced.end(result.as_ref());
+        }
+        answer(&self.node, "AcquirePermit", result)
+    }
 }
 
 #[tonic::async_trait]
@@ -60,23 +86,8 @@ impl PermitService for Permits {
         &self,
         request: Request<v1::AcquirePermitRequest>,
     ) -> Result<Response<v1::AcquirePermitResponse>, Status> {
-        let max_wait = acquire::max_wait(request.get_ref());
-        let timeout = timeout_waiting(request.metadata(), max_wait);
-        let traced = self.node.traces.acquire(request.metadata().as_ref(), request.get_ref());
-        let result =
-            match (fits(request.get_ref()), self.connection_wait_limit.enter(connection(&request), max_wait))
-            {
-                (Ok(()), Ok(_place)) => {
-                    let sent_before = previous_attempts(request.metadata());
-                    acquire(&self.node, request.into_inner(), sent_before, timeout).await
-                }
-                (Err(invalid), _) => Err(invalid.into()),
-                (_, Err(full)) => Err(full),
-            };
-        if let Some(traced) = traced {
-            traced.end(result.as_ref());
-        }
-        answer(&self.node, "AcquirePermit", result)
+        let (metadata, extensions, request) = request.into_parts();
+        self.acquire(&metadata, OtherSide::of(&extensions), request).await
     }
 
     async fn acquire_permits(
@@ -170,30 +181,26 @@ impl PermitService for Permits {
     }
 }
 
-/// Has the leader decide one request, which the client has `sent_before` so many times.
-async fn acquire(
-    node: &Node,
-    request: v1::AcquirePermitRequest,
-    sent_before: u32,
-    timeout: Duration,
-) -> Result<v1::AcquirePermitResponse, Failure> {
-    let arrived = Deadline::now();
-    let mut call = acquire::call(request, queue_wait_max(timeout))?;
-    call.was_sent_before(sent_before);
-    let Call::Command { command: Command::Acquire(acquire), wait, .. } = &call else {
+/// Has the leader decide one request. The rare paths are boxed, because each open call holds the memory of this future.
+async fn acquire(node: &Node, call: Call, timeout: Duration) -> Result<v1::AcquirePermitResponse, Failure> {
+    let Call::Command { command: Command::Acquire(acquire), .. } = &call else {
         return Err(Failure::mismatch(&call));
     };
-    let decision = node.router.call(call.clone(), timeout);
-    let reply = match wait {
-        None => decision.await,
+    let (acquire, mut routed) = (acquire.clone(), RoutedCall::new(0, call, Deadline::now(), timeout));
+    let reply = match routed.may_wait() {
+        false => node.router.route(&mut routed).await,
         // A request that waits in the queue does not delay the shutdown of the node.
-        Some(_) => {
-            let reply = node.stopping.run_until_cancelled(decision).await;
-            reply.unwrap_or_else(|| Err(decision::error_on_shutdown(&call)))
+        true => {
+            let reply = Box::pin(node.stopping.run_until_cancelled(node.router.route(&mut routed))).await;
+            reply.unwrap_or_else(|| Err(decision::error_on_shutdown(&routed.call)))
         }
     };
-    let decision = acquired(node, acquire, reply, Deadline::now().since(arrived));
-    naming_nearest(node, acquire.resource.as_str(), timeout, decision).await
+    match acquired(node, &acquire, reply, routed.age(Deadline::now())) {
+        Err(failure) => {
+            Box::pin(naming_nearest(node, acquire.resource.as_str(), timeout, Err(failure))).await
+        }
+        response => response,
+    }
 }
 
 /// The response with the decision on a request, which was made `after` its arrival.

@@ -102,7 +102,7 @@ impl StreamState {
     /// The address of the leader, if it is another node that the client does not know of.
     fn new_leader(&mut self) -> Option<String> {
         let status = self.node.status.borrow();
-        let leader = status.leader.filter(|leader| *leader != self.leader)?;
+        let leader = status.leader.filter(|leader| self.node.redirect_clients && *leader != self.leader)?;
         self.leader = leader;
         let member = status.members.by_id.get(&leader).filter(|member| member.id != self.node.id)?;
         Some(member.client_address.clone())

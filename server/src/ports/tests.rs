@@ -6,7 +6,11 @@ use tokio::{
     task::JoinSet,
     time::timeout,
 };
-use tonic::{Streaming, service::Routes, transport::Channel};
+use tonic::{
+    Streaming,
+    service::Routes,
+    transport::{self, Channel},
+};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_client::HealthClient};
 
 use super::*;

@@ -112,9 +112,7 @@ impl PeerService for Peer {
         let (replies, stream) = mpsc::channel(REPLIES_QUEUED_MAX);
         let shared = self.shared.clone();
         let inbound = request.into_inner();
-        let seat = self.threads.least_busy();
-        seat.runtime().clone().spawn(async move {
-            let _seat = seat;
+        self.threads.spawn(async move {
             let calls = serve::serve(inbound, from, &shared.replica, replies);
             shared.closed.run_until_cancelled(calls).await;
         });

@@ -74,7 +74,7 @@ struct ClientCall {
 impl Calls {
     /// A call from before this time that may not wait for its turn, and to which the node has not replied.
     pub(super) fn unanswered(&self, node: NodeId, sent_before: Nanos) -> Option<CallNumber> {
-        let is_overdue = |open: &OpenCall| {
+        let is_overdue = |open: &ClientCall| {
             open.node == node && open.is_at_node && !open.may_wait && open.sent_at < sent_before
         };
         self.open.iter().find(|(_, open)| is_overdue(open)).map(|(number, _)| *number)

@@ -150,14 +150,14 @@ impl<C> Replica<C> {
         self.effects.reserve(answers.len());
         // Boxed, because from here on an answer is moved many times.
         let commands = proposal.entry.commands.into_iter().zip(proposal.calls);
-        for (mut answer, (command, call)) in answers.drain(..).zip(commands) {
+        for (mut answer, (command, call)) in answers.drain(..).map(Box::new).zip(commands) {
             let Some(call) = call else { continue };
             if let Command::Release(release) = &command
                 && call.is_retry
             {
-                answer = self.releases.reply_to_repetition(release.permit, answer);
+                *answer = self.releases.reply_to_repetition(release.permit, *answer);
             }
-            self.finish_command(command, call, Box::new(answer), now);
+            self.finish_command(command, call, answer, now);
         }
         for (registered, caller) in registered.into_iter().zip(proposal.registration_callers) {
             if let Some(caller) = caller {

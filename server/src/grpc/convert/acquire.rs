@@ -46,7 +46,7 @@ impl Reader {
             id => fields.name("request_id", RequestId::new(id)),
         };
         let mut acquire = match &self.last {
-            Some((last, acquire)) if *last == request => fields.finish(Some(acquire.clone()))?,
+            Some((last, acquire)) if asks_the_same(last, &request) => fields.finish(Some(acquire.clone()))?,
             _ => {
                 let read = read(&mut fields, &request);
                 let acquire = Arc::new(fields.finish(read)?);
@@ -63,6 +63,37 @@ impl Reader {
         }
         Ok(Call::Command { command: Command::Acquire(acquire), attempt, wait })
     }
+}
+
+/// Whether two requests parse to the same [`Acquire`], their ids aside.
+fn asks_the_same(one: &v1::AcquirePermitRequest, other: &v1::AcquirePermitRequest) -> bool {
+    // Most of these texts are empty, and glibc's `memcmp` takes some 50 ns for two of those on processors with AVX-512.
+    let is_same = |one: &str, other: &str| one.len() == other.len() && (one.is_empty() || one == other);
+    let v1::AcquirePermitRequest {
+        resource,
+        operation,
+        consumer,
+        subject,
+        key,
+        coalesce_key,
+        cost,
+        amounts,
+        priority,
+        lease,
+        alternatives,
+        request_id: _,
+        attempt: _,
+        max_wait: _,
+        waited_for: _,
+    } = one;
+    is_same(resource, &other.resource)
+        && is_same(operation, &other.operation)
+        && is_same(consumer, &other.consumer)
+        && is_same(subject, &other.subject)
+        && is_same(key, &other.key)
+        && is_same(coalesce_key, &other.coalesce_key)
+        && (cost, amounts, priority, lease, alternatives)
+            == (&other.cost, &other.amounts, &other.priority, &other.lease, &other.alternatives)
 }
 
 /// Parses and checks a single request: see [`Reader::read`].

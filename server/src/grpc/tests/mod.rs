@@ -107,6 +107,7 @@ impl Rig {
             contacts: Contacts::default(),
             presets: Arc::new(presets),
             allowed_hosts: Arc::default(),
+            redirect_clients: true,
             access: Arc::new(access),
             traces: Traces::default(),
             unknown_vendors: UnknownVendors::default(),
