@@ -52,9 +52,9 @@ impl<T> OpenCalls<T> {
     }
 
     /// Ends all calls.
-    pub fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
+    pub fn drain(&mut self) -> impl Iterator<Item = (u64, T)> + use<T> {
         (self.immediate.open, self.waiting.open) = (0, 0);
-        std::mem::take(&mut self.by_id).into_values().map(|(value, _)| value)
+        std::mem::take(&mut self.by_id).into_iter().map(|(id, (value, _))| (id, value))
     }
 
     /// How many more calls that do not wait have room.

@@ -22,7 +22,7 @@ pub use self::{
 };
 use crate::{
     accept::{self, Bounds, Connection},
-    threads::Threads,
+    threads::{Start, Threads},
     tls::LiveTls,
 };
 
@@ -33,18 +33,26 @@ pub struct Audience {
     pub name: &'static str,
     /// How many connections the port accepts.
     bounds: Bounds,
+    start: Start,
 }
 
 /// Clients that request permits, by gRPC or by HTTP and JSON.
-pub const CLIENTS: Audience =
-    Audience { name: "clients", bounds: Bounds { connections: 16_384, per_address: 12_288 } };
+pub const CLIENTS: Audience = Audience {
+    name: "clients",
+    bounds: Bounds { connections: 16_384, per_address: 12_288 },
+    start: Start::InTurn,
+};
 
 /// The other nodes.
-pub const PEERS: Audience = Audience { name: "peers", bounds: Bounds { connections: 256, per_address: 128 } };
+pub const PEERS: Audience =
+    Audience { name: "peers", bounds: Bounds { connections: 256, per_address: 128 }, start: Start::AtOnce };
 
 /// Monitoring: people and machines that read metrics and health.
-pub const WATCHERS: Audience =
-    Audience { name: "watchers", bounds: Bounds { connections: 256, per_address: 128 } };
+pub const WATCHERS: Audience = Audience {
+    name: "watchers",
+    bounds: Bounds { connections: 256, per_address: 128 },
+    start: Start::AtOnce,
+};
 
 /// The services that handle the requests of a port.
 pub trait Services:
@@ -77,12 +85,15 @@ pub async fn serve(
     let mut incoming = Box::pin(incoming);
     while let Some(Some(accepted)) = stop.run_until_cancelled(incoming.next()).await {
         let (tls, services, stop) = (tls.clone(), RequireTls(services.clone()), stop.child_token());
-        threads.spawn(connections.track_future(async move {
-            match Connection::open(accepted, tls) {
-                Ok(connection) => protocol::serve(connection, services, stop).await,
-                Err(error) => debug!(%error, "a connection cannot be opened"),
-            }
-        }));
+        threads.spawn(
+            audience.start,
+            connections.track_future(async move {
+                match Connection::open(accepted, tls) {
+                    Ok(connection) => protocol::serve(connection, services, stop).await,
+                    Err(error) => debug!(%error, "a connection cannot be opened"),
+                }
+            }),
+        );
     }
     // Closes the port.
     drop(incoming);

@@ -14,7 +14,7 @@ mod routed_call;
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::watch;
-use tollgate_limiter::LogVersion;
+use tollgate_limiter::{LogVersion, PermitId};
 use tollgate_replica::{
     call::{Call, ReplicaError},
     clock::Deadline,
@@ -77,6 +77,11 @@ impl Router {
     /// its own timeout, as soon as it is decided. Dropping the batch cancels the calls that are open.
     pub fn call_batch(&self, calls: Vec<RoutedCall>) -> RoutedBatch {
         RoutedBatch::send(self.clone(), calls)
+    }
+
+    /// Gives back a permit that reached nobody, at whichever node leads.
+    pub fn give_back(&self, permit: PermitId) {
+        self.replica.give_back(permit);
     }
 
     /// Sends a call to this node's own replica, even if another node leads.

@@ -27,9 +27,8 @@ pub const COUNT_MAX: usize = 256;
 /// The ordered thread cannot keep more threads than this busy.
 const DEFAULT_COUNT_MAX: usize = 16;
 
-/// New connections that a thread starts in one round of its tasks. When thousands come at once, their handshakes take turns with the
-/// calls on older connections.
-const STARTS_PER_ROUND: usize = 16;
+/// Tasks that start [in turn](Start::InTurn) between two polls for I/O, which tokio makes after some 60 tasks.
+const STARTS_PER_ROUND: usize = 4;
 
 /// One thread for each core that the process may use, by its affinity and its cgroup, except the core of the ordered thread.
 pub fn default_count() -> usize {
@@ -51,6 +50,16 @@ struct Thread {
     runtime: Handle,
     tasks: AtomicUsize,
     starts: Semaphore,
+}
+
+/// When a task starts on its thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// Before those that wait for their turn.
+    AtOnce,
+    /// A few in each round of the thread's tasks. When thousands of clients connect at once, their handshakes take turns with the
+    /// calls on older connections.
+    InTurn,
 }
 
 /// Counts a task on a thread, until it is dropped.
@@ -116,15 +125,16 @@ impl Threads {
     }
 
     /// Runs a connection or a long stream on the thread that has the fewest of them.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, start: Start, task: impl Future<Output = ()> + Send + 'static) {
         let thread =
             self.0.iter().min_by_key(|thread| thread.tasks.load(Ordering::Relaxed)).unwrap_or(&self.0[0]);
         thread.tasks.fetch_add(1, Ordering::Relaxed);
         let seat = Seat(thread.clone());
         thread.runtime.spawn(async move {
-            let start = seat.0.starts.acquire().await;
-            yield_now().await;
-            drop(start);
+            if start == Start::InTurn {
+                let _turn = seat.0.starts.acquire().await;
+                yield_now().await;
+            }
             task.await;
             drop(seat);
         });
@@ -151,7 +161,7 @@ mod tests {
         let mut names = Vec::new();
         for lasts in [true, false, true, true, true] {
             let (name, named) = oneshot::channel();
-            pool.threads().spawn(async move {
+            pool.threads().spawn(Start::AtOnce, async move {
                 name.send(thread::current().name().unwrap().replace("connections-", "")).unwrap();
                 if lasts {
                     pending::<()>().await;
@@ -171,7 +181,7 @@ mod tests {
         let threads = Threads::current();
         for _ in 0..1_000 {
             let started = started.clone();
-            threads.spawn(async move { _ = started.fetch_add(1, Ordering::Relaxed) });
+            threads.spawn(Start::InTurn, async move { _ = started.fetch_add(1, Ordering::Relaxed) });
         }
         let older = tokio::spawn(async move {
             let mut rounds = 0;

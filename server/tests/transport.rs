@@ -13,7 +13,7 @@ use tollgate_limiter::{LogVersion, Nanos};
 use tollgate_replica::{
     call::{Call, ClusterView, MemberChange, Query, ReplicaError, Reply},
     clock,
-    handle::{PeerEvent, ReplicaHandle, ReplicaInbox, Status, replica_handle},
+    handle::{Abandoned, PeerEvent, ReplicaHandle, ReplicaInbox, Status, replica_handle},
     members::{Incarnation, Member, Members, NodeId},
     peers::Peers,
     replies::ReplyResult,
@@ -389,4 +389,13 @@ async fn the_door_of_a_node_without_a_driver_says_so() {
     assert_eq!(*handle.status().borrow(), Status::default());
     drop(inbox);
     assert_eq!(handle.call(query()).await, Err(ReplicaError::ShuttingDown));
+}
+
+#[tokio::test]
+async fn a_permit_is_given_back_at_the_next_leader() {
+    let (one, mut two) = pair().await;
+    let permit = tollgate_limiter::PermitId(7);
+    one.transport.give_back(permit);
+    one.inbox.status.send_modify(|status| status.leader = Some(2));
+    assert_eq!(in_time(two.inbox.abandoned.recv()).await, Some(Abandoned::Permit(permit)));
 }

@@ -3,6 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use raft::eraftpb::Message;
+use tollgate_limiter::PermitId;
 
 use super::members::{Members, NodeId};
 
@@ -20,4 +21,7 @@ pub trait Peers: Send + Sync {
 
     /// Sets the members of the cluster: connects to new ones, and disconnects from removed ones.
     fn update(&self, this: NodeId, members: Arc<Members>);
+
+    /// Gives a permit back at the leader, as soon as one is known.
+    fn give_back(&self, permit: PermitId);
 }

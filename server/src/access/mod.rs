@@ -164,9 +164,12 @@ impl Access {
 
     fn known(&self) -> parking_lot::MutexGuard<'_, TokenIndex> {
         let mut known = self.known.lock();
-        let status = self.status.borrow();
-        if !known.is_of(&status.tokens) {
-            *known = TokenIndex::new(status.tokens.clone());
+        // The replica's thread waits while the status is borrowed, so the index is built afterwards.
+        let changed = Some(self.status.borrow())
+            .filter(|status| !known.is_of(&status.tokens))
+            .map(|status| status.tokens.clone());
+        if let Some(tokens) = changed {
+            *known = TokenIndex::new(tokens);
         }
         known
     }

@@ -80,6 +80,19 @@ fn flags_count_more_than_the_file() {
 }
 
 #[test]
+fn connection_threads_are_bounded() {
+    let count = |flag| {
+        check(flags(&[flag]).settings.over(read(GOOD).unwrap())).map(|config| config.connection_threads)
+    };
+    assert_eq!(count("--connection-threads=256"), Ok(256));
+    for flag in ["--connection-threads=0", "--connection-threads=257"] {
+        assert!(
+            count(flag).unwrap_err()[0].to_string().starts_with("node.connection_threads: must be 1 to 256")
+        );
+    }
+}
+
+#[test]
 fn members_can_be_flags() {
     let flags = flags(&[
         "--node-id=1",

@@ -16,7 +16,7 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest deadline that is honoured; nothing is worth a longer wait.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
-/// The transports of both sides end a call at its deadline, without details. Our own response comes earlier, by a tenth of
+/// The client's library ends a call at its deadline, without details. Our own response comes earlier, by a tenth of
 /// the time within these bounds, and says what is known. A busy node polls its timers late, and the response has to travel:
 /// with a smaller margin than the minimum it would come too late. A larger one than the maximum would waste time that the
 /// cluster could still have used.

@@ -1,6 +1,7 @@
 //! The public gRPC API: one file a service. A service parses the request ([`convert`]), sends a call to the leader
 //! ([`crate::router`]), and responds; one table maps every error to a gRPC status ([`crate::status`]).
 
+mod acquire_all;
 mod answer;
 mod batch;
 mod cluster;

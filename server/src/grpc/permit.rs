@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 use tracing::info;
 
 use super::{
+    acquire_all::acquire_all,
     answer::{answer, previous_attempts, queue_wait_max, timeout, timeout_waiting},
     batch::{Batch, BatchAnswer},
     connection_wait_limit::ConnectionWaitLimit,
@@ -217,78 +218,6 @@ pub(super) fn acquired(
         node.metrics.token_quota_exceeded.count(&bearer);
     }
     decision::acquired(request, reply).map_err(|failure| failure.naming(request.resource.as_str()))
-}
-
-/// Has the leader decide a batch of requests. They are sent in their order, and may wait in the queue at the same time.
-async fn acquire_all(
-    node: &Arc<Node>,
-    requests: Vec<v1::AcquirePermitRequest>,
-    sent_before: u32,
-    timeout: Duration,
-    mut traced: TracedCalls,
-) -> Result<v1::AcquirePermitsResponse, Failure> {
-    check_count("requests", requests.len())?;
-    let mut decisions: Vec<_> = iter::repeat_with(|| None).take(requests.len()).collect();
-    let mut valid = Vec::with_capacity(requests.len());
-    let (mut reader, arrived) = (Reader::default(), Deadline::now());
-    for (place, request) in requests.into_iter().enumerate() {
-        traced.acquire(place as u64, &request);
-        match coalesce::check_in_batch(&request).and_then(|()| reader.read(request, queue_wait_max(timeout)))
-        {
-            Ok(mut call) => {
-                call.was_sent_before(sent_before);
-                valid.push(RoutedCall::new(place as u64, call, arrived, timeout));
-            }
-            Err(invalid) => {
-                let answer = Err(invalid.into());
-                traced.end(place as u64, &answer);
-                decisions[place] = Some(answer);
-            }
-        }
-    }
-    let mut batch = Batch::send(node, valid);
-    let mut usable_until: Option<Instant> = None;
-    loop {
-        let answers = match usable_until {
-            Some(until) => timeout_at(until, batch.next()).await.unwrap_or_else(|_| {
-                usable_until = None;
-                Some(batch.cancel_waiting(|_| Failure::others_were_granted()))
-            }),
-            None => batch.next().await,
-        };
-        let Some(answers) = answers else { break };
-        for BatchAnswer { id, answer, .. } in answers {
-            let until = answer.as_ref().ok().and_then(usable_for).map(|span| Instant::now() + span / 2);
-            usable_until = usable_until.into_iter().chain(until).min();
-            traced.end(id, &answer);
-            decisions[id as usize] = Some(answer);
-        }
-    }
-    let decisions = decisions.into_iter().map(|decision| decision.expect("a batch answers all of its calls"));
-    let decisions: Vec<_> = decisions.collect();
-    if decisions.iter().all(|decision| decision.as_ref().is_err_and(Failure::is_no_leader)) {
-        // There is no leader to decide any request: the RPC fails as a whole, as that for a single request would.
-        return Err(ReplicaError::NoLeader.into());
-    }
-    Ok(v1::AcquirePermitsResponse { results: decisions.into_iter().map(result).collect() })
-}
-
-/// How soon the client must have the permit for it to be of use.
-fn usable_for(answer: &Answer) -> Option<Duration> {
-    let Answer::Acquired(response) = answer else { return None };
-    let Some(acquire_permit_response::Decision::Granted(granted)) = &response.decision else { return None };
-    let spans = [granted.use_within, granted.lease].into_iter().flatten();
-    spans.filter_map(|span| Duration::try_from(span).ok()).min()
-}
-
-fn result(decision: Result<Answer, Failure>) -> v1::AcquirePermitResult {
-    use v1::acquire_permit_result::Result::{Error, Response};
-    let result = match decision {
-        Ok(Answer::Acquired(response)) => Response(response),
-        Ok(other) => Error(Failure::mismatch(&other).into_call_error()),
-        Err(failure) => Error(failure.into_call_error()),
-    };
-    v1::AcquirePermitResult { result: Some(result) }
 }
 
 /// Extends a lease.

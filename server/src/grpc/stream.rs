@@ -86,7 +86,8 @@ impl StreamState {
                         return Some(Err(status));
                     }
                 }
-                answers = self.open.next(), if !self.open.is_empty() => {
+                // Also without open calls: a retry that was cancelled ends only when it is polled.
+                answers = self.open.next(), if self.reading || !self.open.is_empty() => {
                     return Some(Ok(v1::StreamPermitsResponse { answers, ..Default::default() }));
                 }
                 () = self.stopping.cancelled(), if self.reading => self.reading = false,

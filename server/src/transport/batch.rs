@@ -8,6 +8,9 @@ use tollgate_replica::wake;
 /// heartbeat behind it does not wait.
 const BATCH_BYTES: usize = 1 << 20;
 
+/// The most items in a batch. The leader accepts or refuses the calls of a message together, so they must fit well into its queue.
+const BATCH_ITEMS: usize = 4_096;
+
 /// A stream of the queued items, in batches. `add` puts one item into the batch and returns how many bytes it takes. The
 /// stream ends when all senders of the queue are dropped.
 pub fn batches<T, B: Default>(
@@ -18,9 +21,8 @@ pub fn batches<T, B: Default>(
         let first = wake::batched(queue.recv()).await?;
         let mut batch = B::default();
         let mut bytes = add(&mut batch, first);
-        while bytes < BATCH_BYTES
-            && let Ok(item) = queue.try_recv()
-        {
+        for _ in 1..BATCH_ITEMS {
+            let Some(Ok(item)) = (bytes < BATCH_BYTES).then(|| queue.try_recv()) else { break };
             bytes += add(&mut batch, item);
         }
         Some((batch, queue))

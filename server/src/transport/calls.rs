@@ -136,7 +136,13 @@ impl ForwardedCalls {
     /// will not say so.
     pub fn fail_all(&self) {
         let callers = self.callers.lock().as_mut().map(OpenCalls::drain);
-        fail(callers.into_iter().flatten());
+        // The peer may still lead, out of this node's sight, and must not keep the requests in its queue.
+        fail(
+            callers
+                .into_iter()
+                .flatten()
+                .inspect(|(id, _)| send_eventually(&self.queue, Forwarded::Cancel(*id))),
+        );
     }
 
     /// Ends the open calls as [`ForwardedCalls::fail_all`] does, because the stream has ended; no more can be forwarded.
@@ -190,9 +196,9 @@ fn send_eventually(queue: &mpsc::Sender<Forwarded>, item: Forwarded) {
     }
 }
 
-fn fail(callers: impl Iterator<Item = ReplySender>) {
+fn fail(callers: impl Iterator<Item = (u64, ReplySender)>) {
     let mut delivery = Delivery::default();
-    callers.for_each(|caller| delivery.push(caller, Err(ReplicaError::OutcomeUnknown)));
+    callers.for_each(|(_, caller)| delivery.push(caller, Err(ReplicaError::OutcomeUnknown)));
     delivery.send();
 }
 
@@ -230,5 +236,18 @@ mod tests {
             add(&mut batch, forwarded);
         }
         assert_eq!((batch.calls.len(), batch.cancelled), (3, vec![1, 2]));
+    }
+
+    #[tokio::test]
+    async fn calls_that_fail_here_are_cancelled_there() {
+        let (queue, mut queued) = mpsc::channel(2);
+        let calls = Arc::new(ForwardedCalls::new(queue));
+        let replies = calls.clone().forward(vec![Call::Query(Query::Cluster)]);
+        calls.fail_all();
+        assert_eq!(replies.only().await, Err(ReplicaError::OutcomeUnknown));
+        assert!(matches!(
+            (queued.try_recv(), queued.try_recv()),
+            (Ok(Forwarded::Call { .. }), Ok(Forwarded::Cancel(1)))
+        ));
     }
 }

@@ -9,12 +9,13 @@ use tokio::{
     sync::{Notify, mpsc},
     time::timeout,
 };
+use tollgate_limiter::PermitId;
 use tollgate_proto::peer::v1::{ForwardReply, PeerAck, peer_service_client::PeerServiceClient};
 use tollgate_replica::{
     call::{Call, ReplicaError},
     handle::PeerEvent,
     members::NodeId,
-    replies::Replies,
+    replies::{Replies, Respondent},
 };
 use tonic::{
     Code, Request, Status, Streaming,
@@ -119,6 +120,11 @@ impl Link {
             Some(open) => open.forward(calls),
             None => Replies::refused(calls.len(), &ReplicaError::NotLeader { leader: None }),
         }
+    }
+
+    /// Gives a permit back at the peer. Returns whether there is a connection.
+    pub fn give_back(&self, permit: PermitId) -> bool {
+        self.session.lock().as_ref().map(|session| session.calls.give_back(permit)).is_some()
     }
 
     /// Ends the calls that are open at the peer as `OutcomeUnknown`, because it does not lead any more.

@@ -32,6 +32,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use raft::eraftpb::Message;
 use tokio::{sync::mpsc, time};
 use tokio_util::task::AbortOnDropHandle;
+use tollgate_limiter::PermitId;
 use tollgate_proto::peer::v1::peer_service_server::PeerServiceServer;
 use tollgate_replica::{
     call::{Call, MemberChange, ReplicaError, Reply},
@@ -52,6 +53,9 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// How long the replies of a node that has just lost its leadership may take: after an orderly transfer of leadership, it
 /// still sends some.
 const LATE_REPLIES_MAX: Duration = Duration::from_millis(250);
+
+/// How often, and how far apart, a node looks for a leader to which it can give a permit back. Then it leaves the permit to its lease.
+const GIVE_BACK_TRIES: (u32, Duration) = (100, Duration::from_millis(50));
 
 /// How often the leader checks whether a member has connected whose incarnation is not recorded.
 const REGISTER_EVERY: Duration = Duration::from_millis(250);
@@ -133,6 +137,10 @@ impl Peers for Transport {
     fn update(&self, _this: NodeId, members: Arc<Members>) {
         self.shared.update(members);
     }
+
+    fn give_back(&self, permit: PermitId) {
+        tokio::spawn(give_back_at_leader(self.shared.clone(), permit));
+    }
 }
 
 impl Forward for Transport {
@@ -140,6 +148,21 @@ impl Forward for Transport {
         match self.shared.link(to) {
             Some(link) => link.forward(calls),
             None => Replies::refused(calls.len(), &ReplicaError::NotLeader { leader: None }),
+        }
+    }
+}
+
+/// A node that has lost the leadership meanwhile passes the permit on in the same way.
+async fn give_back_at_leader(shared: Arc<Shared>, permit: PermitId) {
+    let (status, (tries, pause)) = (shared.replica.status(), GIVE_BACK_TRIES);
+    for _ in 0..tries {
+        time::sleep(pause).await;
+        let leader = status.borrow().leader;
+        if leader == Some(shared.identity.node) {
+            return shared.replica.give_back(permit);
+        }
+        if leader.and_then(|leader| shared.link(leader)).is_some_and(|link| link.give_back(permit)) {
+            return;
         }
     }
 }

@@ -22,7 +22,11 @@ use super::{
     shared::Shared,
     snapshot,
 };
-use crate::{accept::OtherSide, threads::Threads, tls::peer};
+use crate::{
+    accept::OtherSide,
+    threads::{Start, Threads},
+    tls::peer,
+};
 
 /// Messages, each with many replies, that are queued for a slow peer. When the queue is full, no more of its calls are
 /// read: that is the back-pressure.
@@ -112,7 +116,7 @@ impl PeerService for Peer {
         let (replies, stream) = mpsc::channel(REPLIES_QUEUED_MAX);
         let shared = self.shared.clone();
         let inbound = request.into_inner();
-        self.threads.spawn(async move {
+        self.threads.spawn(Start::AtOnce, async move {
             let calls = serve::serve(inbound, from, &shared.replica, replies);
             shared.closed.run_until_cancelled(calls).await;
         });

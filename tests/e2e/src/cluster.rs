@@ -77,8 +77,13 @@ impl Cluster {
 
     /// Starts a node that was stopped or killed, with the data that it has.
     pub fn restart(&mut self, id: NodeId) {
+        self.restart_with(id, Settings::default());
+    }
+
+    /// The same with other settings.
+    pub fn restart_with(&mut self, id: NodeId, settings: Settings) {
         let members = self.members.values().cloned().collect();
-        self.launch(id, Settings { members, ..Settings::default() });
+        self.launch(id, Settings { members, ..settings });
     }
 
     /// Starts a further node that waits to be added, and says where it is.

@@ -11,13 +11,13 @@ use tollgate_limiter::{Acquire, Command, CommandOutcome, ResourceName};
 use tollgate_proto::v1::{
     AcquirePermitRequest, AcquirePermitsRequest, AddMemberRequest, CreateResourceRequest, GetClusterRequest,
     GetResourceUsageRequest, GrantedPermit, MemberRole, ReleasePermitRequest, RemoveMemberRequest,
-    RenewPermitRequest, TransferLeadershipRequest, acquire_permit_response::Decision,
+    RenewPermitRequest, StreamPermitsRequest, TransferLeadershipRequest, acquire_permit_response::Decision,
 };
 use tollgate_replica::{
     call::{Call, ClusterView, Query, Reply},
     members::NodeId,
 };
-use tollgate_server::{server::ServerError, transport::handshake::Expelled};
+use tollgate_server::{config::Settings, server::ServerError, transport::handshake::Expelled};
 use tonic::{Code, Request, Status, metadata::MetadataMap};
 use tonic_types::StatusExt;
 
@@ -372,4 +372,19 @@ async fn nodes_replicate_while_all_their_connection_threads_stand_still() {
     );
     drop(stalls);
     client.await;
+}
+
+#[tokio::test]
+async fn a_follower_that_does_not_redirect_keeps_its_clients() {
+    let mut cluster = with_slots(2).await;
+    let follower = cluster.follower().await;
+    cluster.kill(follower);
+    cluster.restart_with(follower, Settings { redirect_clients: Some(false), ..Settings::default() });
+    granted_at_last(&cluster, follower, "first").await;
+    let response = cluster.permits(follower).acquire_permit(acquire(RESOURCE, "second")).await.unwrap();
+    assert_eq!(named_leader(response.metadata()), None);
+    assert!(response.metadata().contains_key("tollgate-leader-id"));
+    let no_calls = tokio_stream::empty::<StreamPermitsRequest>();
+    let mut stream = cluster.permits(follower).stream_permits(no_calls).await.unwrap().into_inner();
+    assert_eq!(stream.message().await.unwrap(), None, "no message names the leader");
 }

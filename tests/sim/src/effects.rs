@@ -97,6 +97,8 @@ impl World {
             Effect::Observe(Observation::GaveUp { .. }) => self.coverage.hit("waiter left before its turn"),
             // The simulation has no plans and no metrics.
             Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Plan { .. } | Effect::Members(_) => {}
+            // Simulated nodes leave such a permit to its lease, which the checkers must accept too.
+            Effect::GiveBack(_) => {}
             Effect::Stopped => self.end(id, Ok(())),
         }
     }

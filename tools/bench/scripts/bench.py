@@ -32,7 +32,8 @@ def main() -> int:
         parser.error(f"no row has {args.only!r} in its name; the rows are: {'; '.join(row.name for row in ROWS)}")
     if args.rounds < 1:
         parser.error("--rounds must be at least 1")
-    server = Server(Path(os.environ.get("TOLLGATE") or TARGET / "release/tollgate"), args.data_dir / "nodes", args.base_port)
+    binary = Path(os.environ.get("TOLLGATE") or TARGET / "release/tollgate").resolve()
+    server = Server(binary, args.data_dir / "nodes", args.base_port)
 
     print(machine.describe(server.binary), end="\n\n")
     if args.peers:
@@ -40,7 +41,7 @@ def main() -> int:
     if args.cores:
         return cores.project(server, args.rounds)
     if args.against:
-        return table.compare(rows, server, server.beside(args.against), args.rounds)
+        return table.compare(rows, server, server.beside(args.against.resolve()), args.rounds)
     return table.measure(rows, server, args.rounds)
 
 

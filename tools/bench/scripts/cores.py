@@ -76,8 +76,8 @@ def cost_per_permit(server: Server, load: str, seconds: int) -> list[Cost]:
 
 
 def used(pid: int) -> Cost:
-    """What a node has used since it started. Builds without a `replica` thread run the replica on the main thread."""
-    ordered = thread_seconds(pid, "replica") or thread_seconds(pid, "main")
+    """What a node has used since it started. The main thread is the ordered one."""
+    ordered = thread_seconds(pid, "main")
     log_writer = thread_seconds(pid, "log-writer")
     if ordered is None or log_writer is None:
         raise InvalidRun(f"process {pid} lacks the ordered thread or the log writer")

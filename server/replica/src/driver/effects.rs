@@ -82,6 +82,7 @@ impl Effects {
             Effect::Observe(observation) => self.observer.observe(observation),
             Effect::CircuitChanged(change) => log_changes::log_circuit_change(&change),
             Effect::Beat { index, digest, disk_is_low } => self.peers.beat(index, digest, disk_is_low),
+            Effect::GiveBack(permit) => self.peers.give_back(permit),
             Effect::Members(members) => self.peers.update(self.id, members),
             Effect::Stopped => return Ok(true),
         }

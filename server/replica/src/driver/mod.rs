@@ -222,10 +222,8 @@ impl Driver {
     async fn flush(&mut self) -> Result<bool, Fatal> {
         let effects = self.replica.flush(clock::read())?;
         let mut is_stopped = self.perform(effects)?;
-        if self.replica.has_committed() {
-            // Lets the messages leave now: nothing else runs on this thread while entries are applied.
-            tokio::task::yield_now().await;
-        }
+        // Timers and sockets of this thread run only while this task yields, and other threads may never let its queues run empty.
+        tokio::task::yield_now().await;
         let now = clock::read();
         while self.replica.apply_part(now, APPLIED_AT_ONCE_BYTES)? {
             tokio::task::yield_now().await;

@@ -86,6 +86,8 @@ pub enum Effect<C> {
         /// Whether this node's disk has less room than its reserve.
         disk_is_low: bool,
     },
+    /// Give this permit back at the leader, which is not this node, or not any more.
+    GiveBack(PermitId),
     /// The members have changed.
     Members(Arc<Members>),
     /// The replica has ended, after [`Event::ShutDown`].

@@ -18,7 +18,7 @@ use super::{
         handle::OVERLOADED_RETRY_AFTER,
         members::{Incarnation, NodeId},
     },
-    Replica,
+    Effect, Replica,
     in_flight::CommandsByResource,
     membership::{PendingChange, RequestedRemoval},
     packing::Draft,
@@ -174,8 +174,9 @@ impl<C> Replica<C> {
 
     /// A grant found no caller: it is given back through the log.
     pub(super) fn give_back(&mut self, permit: PermitId) {
-        if let Some(leadership) = &mut self.leadership {
-            leadership.queue.push_back((Command::GiveBack(permit), None));
+        match &mut self.leadership {
+            Some(leadership) => leadership.queue.push_back((Command::GiveBack(permit), None)),
+            None => self.effects.push(Effect::GiveBack(permit)),
         }
     }
 
@@ -344,6 +345,13 @@ impl<C> Replica<C> {
 
     pub(super) fn end_leadership(&mut self, lost: Leadership<C>) {
         let leader = self.known_leader();
+        // Giving a permit back twice does no harm.
+        let proposed = lost.proposals.iter().flat_map(|proposal| &proposal.entry.commands);
+        for command in proposed.chain(lost.queue.iter().map(|(command, _)| command)) {
+            if let Command::GiveBack(permit) = command {
+                self.effects.push(Effect::GiveBack(*permit));
+            }
+        }
         let not_proposed = lost.queue.into_iter().filter_map(|(_, call)| Some(call?.caller));
         let not_proposed = not_proposed.chain(lost.waiters.into_callers());
         let not_proposed = not_proposed.chain(lost.reads.into_callers());

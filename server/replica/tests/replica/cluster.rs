@@ -49,6 +49,8 @@ pub struct Cluster {
     pub commands: u64,
     /// Permits that leaders took back, because they had reached nobody.
     pub given_back: u64,
+    /// The permits that nodes have asked to give back at another leader.
+    pub passed_on: Vec<PermitId>,
     /// What calls named and no definition knows, with what was probably meant.
     pub unknown_operations: Vec<(Label, Option<Label>)>,
     nodes: BTreeMap<NodeId, Node>,
@@ -115,6 +117,7 @@ impl Cluster {
             tells_time: true,
             commands: 0,
             given_back: 0,
+            passed_on: Vec::new(),
             unknown_operations: Vec::new(),
             nodes: BTreeMap::new(),
             carried: Arc::default(),
@@ -493,6 +496,7 @@ impl Cluster {
             }
             Effect::Observe(Observation::PermitsGivenBack(permits)) => self.given_back += permits,
             Effect::Observe(_) | Effect::CircuitChanged(_) | Effect::Members(_) => {}
+            Effect::GiveBack(permit) => self.passed_on.push(permit),
             Effect::Stopped => self.end(id, Ok(())),
         }
     }

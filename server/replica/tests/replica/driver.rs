@@ -2,13 +2,14 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use futures_util::StreamExt;
 use raft::eraftpb::Message;
-use tollgate_limiter::{Command, LimitFigures};
+use tollgate_limiter::{Command, LimitFigures, PermitId};
 use tollgate_replica::{
-    call::{Call, ReplicaError, Reply},
+    call::{Call, Query, ReplicaError, Reply},
     driver::{self, Beginning, NodeConfig, Running},
     fatal::Fatal,
-    handle::{ReplicaHandle, replica_handle},
+    handle::{CALLS_QUEUED_MAX, ReplicaHandle, replica_handle},
     members::{Members, NodeId},
     observer::{Observation, Observer, Progress},
     peers::Peers,
@@ -26,6 +27,7 @@ impl Peers for Nobody {
     fn send_snapshot(&self, _: Message, _: PathBuf) {}
     fn beat(&self, _: u64, _: u64, _: bool) {}
     fn update(&self, _: NodeId, _: Arc<Members>) {}
+    fn give_back(&self, _: PermitId) {}
 }
 
 impl Observer for Nobody {
@@ -150,4 +152,14 @@ async fn monitoring_reads_the_figures_that_people_are_shown() {
 
     running.shut_down().await.unwrap().unwrap();
     assert!(handle.figures().is_none(), "nobody is left who knows them");
+}
+
+/// Heartbeats leave by other tasks of the same thread.
+#[tokio::test]
+async fn other_tasks_run_during_a_flood_of_calls_that_write_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (handle, _running) = start(&dir, 0);
+    ask(&handle, create(1)).await;
+    let mut replies = handle.ask(vec![Call::Query(Query::ClusterHere); CALLS_QUEUED_MAX]);
+    assert!(replies.next().await.unwrap().len() < CALLS_QUEUED_MAX);
 }

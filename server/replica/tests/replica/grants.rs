@@ -262,3 +262,20 @@ fn a_permit_is_given_back_though_too_much_is_uncommitted() {
     cluster.run(5_000);
     assert_eq!(holders(&cluster.ask(usage())), []);
 }
+
+#[test]
+fn permits_that_a_deposed_leader_could_not_give_back_are_passed_on() {
+    let mut cluster = Cluster::found(1, 3);
+    let leader = cluster.elect();
+    cluster.isolate(leader);
+    // The first ones are proposed, and the others stay in the queue.
+    let permits: Vec<_> = (1..=6).map(PermitId).collect();
+    for permit in &permits[..5] {
+        cluster.inject(leader, Event::Undelivered(*permit));
+        cluster.run(20);
+    }
+    cluster.run(5_000);
+    cluster.inject(leader, Event::Undelivered(permits[5]));
+    cluster.run(20);
+    assert_eq!(cluster.passed_on, permits);
+}

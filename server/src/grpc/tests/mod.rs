@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tokio::{
     net::TcpListener,
-    sync::{Semaphore, watch},
+    sync::{Semaphore, mpsc, watch},
     task::JoinHandle,
 };
 use tokio_stream::wrappers::TcpListenerStream;
@@ -33,7 +33,7 @@ use tollgate_limiter::{
 use tollgate_proto::v1;
 use tollgate_replica::{
     call::{Call, OpenCall, Query, ReplicaError, Reply},
-    handle::{Status, replica_handle},
+    handle::{Abandoned, Status, replica_handle},
     members::{Member, Members, NodeId},
     replies::{Replies, ReplySender},
 };
@@ -66,6 +66,7 @@ pub(crate) struct Rig {
     /// Calls to which the replica does not reply.
     pub(crate) open: Arc<Mutex<Vec<Unanswered>>>,
     status: watch::Sender<Status>,
+    abandoned: mpsc::UnboundedReceiver<Abandoned>,
     tasks: [JoinHandle<()>; 2],
 }
 
@@ -134,7 +135,15 @@ impl Rig {
             }
         });
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
-        Rig { channel, node, calls, open, status: inbox.status, tasks: [served, played] }
+        Rig {
+            channel,
+            node,
+            calls,
+            open,
+            status: inbox.status,
+            abandoned: inbox.abandoned,
+            tasks: [served, played],
+        }
     }
 
     fn permits(&self) -> v1::permit_service_client::PermitServiceClient<Channel> {

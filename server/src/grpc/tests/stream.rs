@@ -228,3 +228,21 @@ async fn the_leader_is_named_when_it_is_another_node() {
     assert_eq!(collect(&mut answers, 1).await.len(), 1);
     assert_eq!(answers.message().await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn the_last_open_call_is_cancelled_while_it_is_retried() {
+    let mut first = Some(Err(ReplicaError::NoLeader));
+    let rig = Rig::leading(move |_| first.take()).await;
+    let (calls, _answers) = open(&rig).await;
+    calls.send(message(vec![call(1, 1)])).await.unwrap();
+    while rig.open.lock().is_empty() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    calls.send(v1::StreamPermitsRequest { calls: vec![], cancelled: vec![1] }).await.unwrap();
+    let closed = async {
+        while !rig.open.lock()[0].1.caller.is_closed() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), closed).await.expect("the leader learns of it");
+}

@@ -235,3 +235,29 @@ async fn who_waits_does_not_hold_back_what_others_of_a_batch_were_granted() {
     });
     assert!(summaries.eq(["p0-7", "OVERLOADED", "p0-8"]));
 }
+
+#[tokio::test]
+async fn a_client_that_leaves_a_batch_gives_back_what_was_granted_so_far() {
+    let held_for_long = |call: &Call| {
+        let mut reply = by_cost(call)?;
+        if let Ok(Reply::Command { result, .. }) = &mut reply
+            && let Ok(CommandOutcome::Granted(grant)) = &mut **result
+        {
+            (grant.use_within, grant.lease) = (None, None);
+        }
+        Some(reply)
+    };
+    let mut rig =
+        Rig::leading(move |call| if call.wait().is_some() { None } else { held_for_long(call) }).await;
+    let (mut client, requests) = (rig.permits(), vec![acquire(7), patient(60)]);
+    let asked =
+        tokio::spawn(async move { client.acquire_permits(v1::AcquirePermitsRequest { requests }).await });
+    while rig.open.lock().is_empty() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    asked.abort();
+    let both = async { [rig.abandoned.recv().await, rig.abandoned.recv().await] };
+    let abandoned = tokio::time::timeout(Duration::from_secs(60), both).await.expect("the permit comes back");
+    assert!(abandoned.contains(&Some(Abandoned::Permit(PermitId(7)))), "{abandoned:?}");
+}
