@@ -1,9 +1,9 @@
-//! Accepts connections in bounded numbers, before anything is known of the clients.
+//! Accepts a bounded number of connections, before anything is known about the clients.
 //!
-//! A connection costs memory and a file descriptor from its first byte on, and the HTTP/2 library waits for ever for the
-//! connection preface of a client. So a connection that does not send its preface in time is closed; one address cannot take
-//! all connections; and their number is below that of the file descriptors that this process may have, because the log needs
-//! some, too.
+//! A connection costs memory and a file descriptor from its first byte, and the HTTP/2 library waits forever for a
+//! client's connection preface. So the node closes a connection that does not send its preface in time, and one address
+//! cannot take all connections. The total stays below the process's limit of file descriptors, because the log needs
+//! some too.
 
 mod connection;
 mod holder;
@@ -30,14 +30,13 @@ use self::{
 /// File descriptors that are kept for the log, snapshots, and the connections to other nodes.
 const FILES_RESERVED: u64 = 512;
 
-/// The pause after the system could not accept a connection, as when it has no more file descriptors: retrying at once would
-/// only burn the processor.
+/// The pause after a failed accept, for example when file descriptors have run out. Retrying at once would waste CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// How many connections a port accepts; more are closed as soon as they are made.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// In all.
+    /// The total.
     pub connections: usize,
     /// From one address. Many clients behind a load balancer or a NAT have the same address, so this bound is high, and only
     /// lower than the total.
@@ -63,8 +62,8 @@ impl Bounds {
     }
 }
 
-/// A stream of the sockets that a port accepts, which never ends. `refused` counts those that it closed because there were too
-/// many.
+/// An endless stream of the sockets that a port accepts. `refused` counts the sockets that were closed because there
+/// were too many.
 pub fn incoming(listener: TcpListener, bounds: Bounds, refused: Counter) -> impl Stream<Item = Accepted> {
     let places = Places::new(bounds);
     stream::unfold((listener, places, refused), |(listener, places, refused)| async move {

@@ -26,7 +26,7 @@ use crate::{
     tls::LiveTls,
 };
 
-/// The kind of clients for which a port is, and how they are served.
+/// The clients that a port serves, and how it serves them.
 #[derive(Clone, Copy, Debug)]
 pub struct Audience {
     /// The name in metrics and logs.
@@ -60,8 +60,8 @@ impl<S> Services for S where
 {
 }
 
-/// Accepts connections, and serves each on the least busy of `threads`: until `stop`, then until the open calls have ended.
-/// `refused` counts the connections that were closed because there were too many.
+/// Accepts connections until `stop`, and serves each on the least busy of `threads`. Then waits until the open calls
+/// have ended. `refused` counts the connections that were closed because there were too many.
 pub async fn serve(
     audience: Audience,
     listener: std::net::TcpListener,

@@ -1,8 +1,8 @@
-//! Forwards calls to the leader, which is this node or another one: so clients can call any node.
+//! Forwards calls to the leader, which is this node or another one, so that clients can call any node.
 //!
-//! The router hides the search for the leader. It follows leader hints, waits for an election to end, and retries by
-//! itself whenever that cannot do harm: when nothing was done, or when the call is safe to repeat. What it cannot hide
-//! it reports: [`ReplicaError::OutcomeUnknown`] when the leader was lost while it had a call that is not safe to repeat.
+//! The router hides the search for the leader. It follows leader hints and waits for elections to end. It retries a
+//! call if nothing was done, or if the call is safe to repeat. If the leader is lost while it has a call that is not
+//! safe to repeat, the router returns [`ReplicaError::OutcomeUnknown`].
 //!
 //! The leader is likely to change while a request waits in the queue. A retry states the time that the request has
 //! waited, so that it keeps its place in the queue. If the client gave no request id, the router generates one, so that
@@ -33,8 +33,8 @@ pub use self::{
 /// when the leader that had the request is lost.
 pub const LEADERLESS_PATIENCE: Duration = Duration::from_secs(2);
 
-/// The pause before a retry: long enough that two nodes that name each other as the leader do not spin, short beside an
-/// election.
+/// The pause before a retry. It is short compared with an election, but keeps two nodes that name each other as the
+/// leader from spinning.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Forwards calls to the replicas of other nodes.
@@ -61,8 +61,8 @@ impl Router {
         Router { this, status: replica.status(), replica, others }
     }
 
-    /// Sends a call to the leader, and waits for the reply at most `timeout`. Dropping the future cancels the call: a grant
-    /// that nobody is left to receive is given back.
+    /// Sends a call to the leader, and waits up to `timeout` for the reply. Dropping the future cancels the call, and
+    /// an undelivered grant is given back.
     ///
     /// # Errors
     ///
@@ -88,7 +88,7 @@ impl Router {
         in_time(Deadline::after(timeout), self.send(self.this, vec![call]).only()).await
     }
 
-    /// Sends a call to this node's own replica, and to the leader what that leaves to it.
+    /// Sends a call to this node's own replica, and then to the leader if only the leader can answer it.
     ///
     /// # Errors
     ///
@@ -142,8 +142,8 @@ impl Router {
         self.status.borrow().leader
     }
 
-    /// A leader of an earlier version would not see what it does not know. This node's own replica refuses such a call, and says
-    /// which members are to be upgraded.
+    /// Sends calls to the leader. A leader of an earlier version would ignore what it does not know. So calls that need
+    /// a later log version go to this node's own replica, which refuses them and names the members to upgrade.
     fn send(&self, leader: NodeId, calls: Vec<Call>) -> Replies {
         let is_unknown = |call: &Call| {
             call.needed_rules() > LogVersion::FIRST && call.needed_rules() > self.status.borrow().rules

@@ -99,11 +99,11 @@ pub use call::{CallError, Limiter};
 pub use client::{Client, builder::ClientBuilder};
 pub use error::Error;
 pub use permit::Permit;
-/// The public API as it is on the wire: what the administration speaks, and what gives access to all of it. Its durations are made by
-/// `Duration::from_secs(60).try_into().ok()`, and read by `Duration::try_from`.
+/// The API's wire messages. Administration uses them, and they give you access to the whole API. Create their durations
+/// with `Duration::from_secs(60).try_into().ok()`, and read them with `Duration::try_from`.
 pub use tollgate_proto::v1;
 
-/// What calls to vendors are made with, besides [`Limiter`].
+/// Types for calls to vendors, in addition to [`Limiter`].
 pub mod calls {
     #[cfg(any(feature = "reqwest", feature = "tower"))]
     pub use crate::call::CallRules;
@@ -144,9 +144,10 @@ pub mod imports {
 /// # }
 /// ```
 ///
-/// **The clock rule.** Durations from the server count from the moment the request was first sent (and the time on top
-/// that it waited for its turn), on this machine's monotonic clock, shortened by one part in [`CLOCK_RATE_TOLERANCE`]
-/// because the two clocks may run at different rates. The client therefore always stops before the server gives the slot to somebody else.
+/// **The clock rule.** The client counts the server's durations from the moment that it first sent the request, plus
+/// the time that the request waited in the queue. It uses this machine's monotonic clock, and shortens each duration by
+/// one part in [`CLOCK_RATE_TOLERANCE`], because the two clocks may run at different rates. So the client always stops
+/// before the server gives the slot to another worker.
 pub mod permits {
     /// How a vendor call ended.
     pub use tollgate_proto::v1::Outcome;
@@ -174,7 +175,7 @@ pub mod permits {
 pub mod denials {
     /// Whether a circuit lets permits through.
     pub use tollgate_proto::v1::CircuitState;
-    /// What a pace comes of.
+    /// The cause of a pace.
     pub use tollgate_proto::v1::PaceCause;
 
     pub use crate::{

@@ -13,15 +13,15 @@ use tollgate_limiter::{ClusterTime, Nanos};
 /// eviction, which is that of counting hundreds of calls.
 const NAMED_FOR: Nanos = Nanos::from_secs(600);
 
-/// A part of a whole.
+/// The figures of one name.
 pub trait Part: Default {
     /// The maximum number of named parts.
     const NAMED_MAX: usize;
 
-    /// How much it did in the last week.
+    /// Its activity in the last week.
     fn weight(&self, now: ClusterTime) -> u64;
 
-    /// Adds what another one did.
+    /// Adds the figures of another part.
     fn absorb(&mut self, other: &Self, now: ClusterTime);
 }
 
@@ -32,7 +32,7 @@ pub struct Busiest<N: Ord, P> {
     named: BTreeMap<N, P>,
     #[n(1)]
     others: P,
-    /// When some parts last joined the others.
+    /// The time of the last eviction.
     #[n(2)]
     made_room_at: ClusterTime,
 }
@@ -44,13 +44,13 @@ impl<N: Ord, P: Default> Default for Busiest<N, P> {
 }
 
 impl<N: Clone + Ord, P: Part> Busiest<N, P> {
-    /// The part in which this name is counted from now on: its own if there is room, else that of all others.
+    /// The part that counts this name from now on: its own if there is room, or else the shared one.
     pub fn part(&mut self, name: &N, now: ClusterTime) -> &mut P {
         self.add(name, now);
         self.known_part(name)
     }
 
-    /// The part in which this name was counted so far: its own, or that of all others.
+    /// The part that has counted this name so far: its own, or the shared one.
     pub fn known_part(&mut self, name: &N) -> &mut P {
         self.named.get_mut(name).unwrap_or(&mut self.others)
     }
@@ -83,7 +83,7 @@ impl<N: Clone + Ord, P: Part> Busiest<N, P> {
         &self.others
     }
 
-    /// The same, to be changed.
+    /// The sum of all others, mutable.
     pub fn others_mut(&mut self) -> &mut P {
         &mut self.others
     }
@@ -93,7 +93,7 @@ impl<N: Clone + Ord, P: Part> Busiest<N, P> {
         self.named.is_empty()
     }
 
-    /// Adds the parts of another whole to those of the same name.
+    /// Adds the parts of another table to those of the same name.
     pub fn absorb(&mut self, other: &Busiest<N, P>, now: ClusterTime) {
         other.named.iter().for_each(|(name, part)| self.part(name, now).absorb(part, now));
         self.others.absorb(&other.others, now);

@@ -48,7 +48,7 @@ impl Period {
         time.0 / self.step().0
     }
 
-    /// Where the count of a step is among those of all periods.
+    /// The index of a step's count among the counts of all periods.
     const fn place(self, step: u64) -> usize {
         let before = match self {
             Period::Hour => 0,
@@ -67,7 +67,7 @@ pub struct Series(Option<Arc<Counts>>);
 
 #[derive(Clone, Debug, Encode, Decode)]
 struct Counts {
-    /// The newest step of each period. Counts of steps between the one before and this are cleared when it is set.
+    /// The newest step of each period. Advancing it clears the counts of the steps in between.
     #[n(0)]
     newest: [u64; 3],
     #[n(1)]
@@ -84,13 +84,13 @@ const _: () = {
 impl Series {
     /// Adds to the count at this time, if that is not too long ago.
     pub fn add(&mut self, time: ClusterTime, amount: i64) {
-        // Nothing can be taken away where nothing is.
+        // An empty series has nothing to subtract from.
         if amount > 0 || amount < 0 && self.0.is_some() {
             self.change(time, |count| count.saturating_add_signed(amount));
         }
     }
 
-    /// Raises the count at this time to what is counted then.
+    /// Raises the count at this time to at least `count`.
     pub fn raise(&mut self, time: ClusterTime, count: u64) {
         self.change(time, |known| known.max(count));
     }
@@ -126,7 +126,7 @@ impl Counts {
         *count = change(*count);
     }
 
-    /// Clears the counts that are too old at this step, if that is newer than the newest.
+    /// If this step is newer than the newest, clears the counts that have become too old.
     fn go_on(&mut self, period: Period, step: u64) {
         let newest = &mut self.newest[period as usize];
         let passed = step.saturating_sub(*newest).min(period.points());

@@ -5,7 +5,7 @@ use tollgate_limiter::{Label, Nanos, ResourceName, ResourcePattern, Stamp, WallT
 
 use super::{History, Period, ResourceHistory, series::Series};
 
-/// The counts of a period. Each list has one for each step, the oldest first; it is empty where there was nothing to count.
+/// The counts of a period. Each list has one count for each step, oldest first, or is empty if nothing was counted.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HistoryView {
     /// When the first step began.
@@ -37,7 +37,7 @@ pub struct ResourceView {
     /// Calls that the vendor refused because of its limits.
     #[n(2)]
     pub throttled: Vec<u64>,
-    /// Calls that the vendor refused as wrong.
+    /// Calls that the vendor refused as invalid.
     #[n(3)]
     pub client_errors: Vec<u64>,
     /// Calls that failed at the vendor.
@@ -49,7 +49,7 @@ pub struct ResourceView {
     /// The most requests that waited at a time.
     #[n(6)]
     pub waiting: Vec<u64>,
-    /// By name, who used how much of the quota.
+    /// Each consumer's use of the quota, by name.
     #[n(7)]
     pub consumers: Vec<ConsumerView>,
     /// The same for all others together.
@@ -69,8 +69,8 @@ pub struct ConsumerView {
 }
 
 impl History {
-    /// The counts of the period that ends at `now`: of one resource, or of all for which one of the patterns `within` stands; if there are
-    /// no patterns, of all there are.
+    /// The counts of the period that ends at `now`, for one resource, or for all that match a pattern in `within`.
+    /// Without patterns, all resources match.
     pub fn view(
         &self,
         resource: Option<&ResourceName>,

@@ -22,7 +22,7 @@ use crate::{
     series::{CachedCount, Labels, SERIES_MAX, Series},
 };
 
-/// Permits whose calls were counted before their releases, at most; the oldest are forgotten first.
+/// The maximum number of permits whose calls were counted before their release. The oldest are forgotten first.
 const REPORTED_MAX: usize = 10_000;
 
 /// The outcomes of records in batches.
@@ -126,7 +126,7 @@ impl Counts {
         add(&mut of.queue_full, &metrics.queue_full, || ResourceLabels::of(resource), 1);
     }
 
-    /// Counts a call to a vendor that was reported, released, or both: then once.
+    /// Counts a call to a vendor once, whether it was reported, released, or both.
     pub fn count_call(&mut self, call: &EndedVendorCall) {
         let EndedVendorCall { resource, permit, outcome, held_for } = call;
         let is_counted = match (permit, held_for) {
@@ -157,7 +157,7 @@ impl Counts {
     /// Counts the results of work that a client reports.
     pub fn count_work(&mut self, work: &WorkReport) {
         let resource = &work.resource;
-        // They are removed with the others of the resource.
+        // These series are removed with the resource's other series.
         let (metrics, _) = self.of(resource);
         metrics.dead_letters.add(ResourceLabels::of(resource), work.dead_letters);
         for (outcome, records) in [(DONE, work.batch_records_done), (FAILED, work.batch_records_failed)] {
@@ -214,7 +214,7 @@ impl Counts {
         }
     }
 
-    /// Observes how long a wait took that has ended.
+    /// Records the duration of a wait that has ended.
     pub fn observe_wait(&self, outcome: &'static str, waited: Nanos) {
         self.metrics.wait_seconds.get_or_create(&WaitLabels { outcome }).observe(seconds(waited));
     }

@@ -34,7 +34,7 @@ const QUEUES_MAX: usize = SERIES_MAX / PRIORITIES.len();
 pub struct Gauges(ReplicaHandle);
 
 impl Gauges {
-    /// Those of this replica.
+    /// Creates the gauges of this replica.
     pub fn new(replica: ReplicaHandle) -> Gauges {
         Gauges(replica)
     }
@@ -48,7 +48,7 @@ impl fmt::Debug for Gauges {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        // Without the replica there are no figures; the other metrics are served all the same.
+        // Without the replica there are no figures, but the other metrics are still served.
         self.0.figures().map_or(Ok(()), |figures| encode(&mut encoder, figures))
     }
 }

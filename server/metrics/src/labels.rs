@@ -29,7 +29,7 @@ pub struct DenialLabels {
 }
 
 impl ResourceLabels {
-    /// Those of this resource.
+    /// The labels for this resource.
     pub fn of(resource: &ResourceName) -> ResourceLabels {
         ResourceLabels { resource: resource.to_string() }
     }
@@ -42,7 +42,7 @@ impl Labels for ResourceLabels {
 }
 
 impl DenialLabels {
-    /// Those of this resource.
+    /// The labels for this resource.
     pub fn of(resource: &ResourceName, limit: &Option<LimitName>, reason: &'static str) -> DenialLabels {
         let limit = limit.as_ref().map(ToString::to_string).unwrap_or_default();
         DenialLabels { resource: resource.to_string(), limit, reason }
@@ -55,26 +55,26 @@ impl Labels for DenialLabels {
     }
 }
 
-/// The labels of what is counted by consumer.
+/// The labels of metrics by consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ConsumerLabels {
     /// The resource.
     pub resource: String,
-    /// Who acquires; may be empty.
+    /// The consumer. May be empty.
     pub consumer: String,
 }
 
-/// The labels of what is counted by how it went.
+/// The labels of metrics by outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ResourceOutcomeLabels {
     /// The resource.
     pub resource: String,
-    /// How it went, such as `throttled`.
+    /// The outcome, such as `throttled`.
     pub outcome: &'static str,
 }
 
 impl ConsumerLabels {
-    /// Those of this resource.
+    /// The labels for this resource.
     pub fn of(resource: &ResourceName, consumer: &Label) -> ConsumerLabels {
         ConsumerLabels { resource: resource.to_string(), consumer: consumer.to_string() }
     }
@@ -87,7 +87,7 @@ impl Labels for ConsumerLabels {
 }
 
 impl ResourceOutcomeLabels {
-    /// Those of this resource.
+    /// The labels for this resource.
     pub fn of(resource: &ResourceName, outcome: &'static str) -> ResourceOutcomeLabels {
         ResourceOutcomeLabels { resource: resource.to_string(), outcome }
     }

@@ -32,13 +32,13 @@ pub struct Metrics {
     pub results_shared: Series<ResourceLabels>,
     /// Requests denied, by the reason and the limit that binds.
     pub denials: Series<DenialLabels>,
-    /// How long requests waited for their turn, those that were not decided at once.
+    /// How long requests waited, for those that were not decided at once.
     pub wait_seconds: Family<WaitLabels, Histogram>,
     /// Requests refused because the queue was full.
     pub queue_full: Series<ResourceLabels>,
     /// Calls with operations that their resource does not know.
     pub unknown_operations: Series<ResourceLabels>,
-    /// Grants given back because nobody was left to receive them.
+    /// Grants given back because their client had gone.
     pub grants_undelivered: Counter,
     /// Permits that a client ended, by how the vendor call went.
     pub releases: Family<OutcomeLabels, Counter>,
@@ -48,13 +48,13 @@ pub struct Metrics {
     pub dead_letters: Series<ResourceLabels>,
     /// Records sent to vendors in batches, as reported to this node.
     pub batch_records: Series<ResourceOutcomeLabels>,
-    /// How long permits were held that were released.
+    /// The total time for which released permits were held.
     pub held: Series<ResourceLabels>,
-    /// The same, of each permit.
+    /// The time for which each released permit was held.
     pub hold_seconds: Histogram,
     /// Leases that ran out.
     pub leases_expired: Counter,
-    /// Circuits that opened, each time that a probe failed too.
+    /// Circuits that opened, including after each failed probe.
     pub circuits_opened: Counter,
     /// From proposal to application, on the leader.
     pub commit_seconds: Histogram,

@@ -24,14 +24,14 @@ use prometheus_client::{
 use tollgate_limiter::Nanos;
 use tollgate_replica::clock;
 
-/// Series that a metric has of its own; what comes later is counted together, under the labels that [`Labels::others`] gives it. Ten
-/// times as many resources as most clusters have; a reader gets about a megabyte.
+/// The maximum number of separate series of a metric. Further labels are counted together, under [`Labels::others`].
+/// This is ten times as many resources as most clusters have, and about a megabyte for each scrape.
 pub const SERIES_MAX: usize = 5_000;
 
-/// How long series are compared before some make room: each change of a name costs the reader's memory.
+/// How long series are compared before some are evicted. Each new name costs memory in the scraper.
 const COMPARED_FOR: Nanos = Nanos::from_secs(600);
 
-/// What tells series apart.
+/// The labels that identify a series.
 pub trait Labels: EncodeLabelSet + Clone + Eq + Hash {
     /// The labels of the series in which this one is counted when there are too many.
     fn others(&self) -> Self;
@@ -54,7 +54,7 @@ enum CountedUnit {
 #[derive(Debug)]
 struct Known<L> {
     own: HashMap<Arc<L>, Arc<Count>>,
-    // Few: resources are one of their labels, and it is the same for all.
+    // These are few, because they all have the same value for the resource label.
     others: HashMap<Arc<L>, Arc<Count>>,
     /// A label found no room since the series were last compared.
     is_short_of_room: bool,
@@ -120,8 +120,8 @@ impl<L: Labels> Series<L> {
 }
 
 impl<L: Labels> Known<L> {
-    /// If there is no room for all, removes the tenth that counted least since the last time, as far as it counted next to nothing: less
-    /// than a tenth of the mean.
+    /// If the table is full, evicts from the tenth of the series that grew least since the last comparison. Only series
+    /// that grew by less than a tenth of the mean are evicted.
     fn compare(&mut self, now: Nanos) {
         if now < self.compared_at + COMPARED_FOR {
             return;

@@ -1,4 +1,4 @@
-//! Where async stops: calls go to the replica through a bounded queue, and their replies come back.
+//! The boundary between async code and the replica. Calls enter through a bounded queue, and their replies come back.
 
 use std::{
     sync::{
@@ -24,8 +24,9 @@ use super::{
 /// Calls waiting for the replica; beyond it they are refused as overload.
 pub const CALLS_QUEUED_MAX: usize = 16_384;
 
-/// Calls of the bearers of tokens that have no reply yet; those that may wait for their turn count until the replica has them. Who has half
-/// of them is refused as overload: that is less than the queue holds, so that others find room in it.
+/// The maximum number of open calls with a token. A call that may wait for its turn counts only until the replica has
+/// it. A token that holds half of this number is refused as overload. That half is less than the queue holds, so other
+/// tokens still find room.
 const CALLS_OPEN_MAX: usize = 24_576;
 
 /// Peer events waiting for the replica; beyond it messages are dropped, raft resends.
@@ -34,7 +35,7 @@ pub const PEER_EVENTS_QUEUED_MAX: usize = 4_096;
 /// When a caller that was refused as overload may try again.
 pub const OVERLOADED_RETRY_AFTER: Nanos = Nanos::from_millis(50);
 
-/// Readers of the figures that wait for the replica; beyond it they get none.
+/// The maximum number of readers that wait for figures. Further readers get none.
 const READERS_QUEUED_MAX: usize = 8;
 
 /// How long a reader waits for the figures: far longer than a tick, after which the replica gives them.
@@ -51,7 +52,7 @@ pub enum PeerEvent {
         from: NodeId,
         /// Its wall clock.
         wall: WallTime,
-        /// A reading of this node's monotonic clock from before the peer sent this; `None` if none is known.
+        /// A reading of this node's monotonic clock from before the peer sent the report, if one is known.
         since: Option<Nanos>,
         /// An entry that the peer has applied.
         digest_index: u64,
@@ -59,7 +60,7 @@ pub enum PeerEvent {
         digest: u64,
         /// Whether the peer's disk has less room than its reserve.
         disk_is_low: bool,
-        /// The highest rules that the peer knows.
+        /// The highest log version that the peer knows.
         rules: LogVersion,
     },
     /// A peer cannot be reached: raft probes it instead of streaming.
@@ -86,10 +87,10 @@ pub struct Status {
     pub commit_index: u64,
     /// The last entry that this node has applied.
     pub applied_index: u64,
-    /// Whether this node's disk has less room than its reserve: it leads only while no other voter has room, and then
-    /// refuses whatever has to be written.
+    /// Whether this node's disk has less room than its reserve. Such a node leads only while no other voter has room,
+    /// and then refuses all writes.
     pub disk_is_low: bool,
-    /// The rules that the log follows. Whatever needs later ones is refused until all members know them.
+    /// The version of the log. A call that needs a later version is refused until all members know it.
     pub rules: LogVersion,
     /// The members of the cluster.
     pub members: Arc<Members>,
@@ -97,7 +98,7 @@ pub struct Status {
     pub tokens: Tokens,
 }
 
-/// Through this the rest of the node calls its replica, passes peer events on, and reads the status.
+/// The node's interface to its replica: sends calls, passes on peer events, and reads the status.
 #[derive(Clone)]
 pub struct ReplicaHandle {
     sender: Arc<CallSender>,
@@ -114,12 +115,12 @@ struct CallSender {
     places: Arc<FairSemaphore>,
 }
 
-/// What a client that has gone leaves behind.
+/// What must be cleaned up after a client has gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Abandoned {
     /// A request that may wait in the queue.
     Call(CallNumber),
-    /// A permit that reached nobody.
+    /// A permit that reached no client.
     Permit(PermitId),
 }
 
@@ -133,7 +134,7 @@ pub struct ReplicaInbox {
     pub peer_events: mpsc::Receiver<PeerEvent>,
     /// Where the driver publishes the status.
     pub status: watch::Sender<Status>,
-    /// Who wants to read the figures.
+    /// Requests to read the figures.
     pub readers: mpsc::Receiver<SyncSender<Figures>>,
 }
 
@@ -163,10 +164,10 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
 }
 
 impl ReplicaHandle {
-    /// Queues calls for this node's replica, in this order. Only the leader's replica carries them out. Dropping the replies
-    /// cancels the calls: they leave the queue at once, and a grant that nobody is left to receive is given back.
+    /// Queues calls for this node's replica, in order. Only the leader's replica executes them. Dropping the replies
+    /// cancels the calls: they leave the queue at once, and undelivered grants are given back.
     ///
-    /// The calls may be those of many clients, as another node has forwarded them together.
+    /// The calls can belong to many clients if another node forwarded them together.
     pub fn ask(&self, calls: Vec<Call>) -> Replies {
         const OVERLOADED: ReplicaError = ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER };
         let mut places = self.sender.places.take_all(calls.iter().filter_map(Call::token));
@@ -203,7 +204,7 @@ impl ReplicaHandle {
         self.ask(vec![call]).only()
     }
 
-    /// Gives back a permit that reached nobody. Unlike a call, this is never refused as overload.
+    /// Gives back a permit that reached no client. Unlike a call, this is never refused as overload.
     pub fn give_back(&self, permit: PermitId) {
         self.sender.give_back(permit);
     }
@@ -213,7 +214,7 @@ impl ReplicaHandle {
         self.peer_events.try_send(event).is_ok()
     }
 
-    /// Passes on a peer event that nobody would send again: waits while the queue is full.
+    /// Passes on a peer event that would not be resent. Waits while the queue is full.
     pub async fn report(&self, event: PeerEvent) {
         // This fails only once the replica has ended.
         let _ = self.peer_events.send(event).await;

@@ -36,7 +36,7 @@ pub struct Connection {
     from: SocketAddr,
     greeting: Option<Greeting>,
     holder: Arc<Holder>,
-    /// The holder was refused, and is being told so.
+    /// The connection's token was refused, and the refusal is being sent.
     is_over: bool,
     _place: Place,
 }
@@ -60,12 +60,13 @@ impl Connection {
         Ok(Connection { stream, from, greeting: Some(greeting), holder, is_over: false, _place: place })
     }
 
-    /// What each request knows of the connection.
+    /// The connection details that each request carries.
     pub fn other_side(&self) -> OtherSide {
         OtherSide { address: self.from, opening: self.stream.opening(), holder: self.holder.clone() }
     }
 
-    /// Before each write: what is written now tells the holder that the connection is refused, and nothing more is read from it.
+    /// Called before each write. If the token was refused, this write carries the refusal, and nothing more is read
+    /// from the connection.
     fn end_if_refused(&mut self, context: &mut Context<'_>) {
         if !self.is_over && self.holder.is_refused() {
             self.is_over = true;

@@ -1,4 +1,4 @@
-//! What a request knows of its connection.
+//! The connection details that a request carries.
 
 use std::{
     net::SocketAddr,
@@ -20,7 +20,7 @@ pub struct OtherSide {
 }
 
 impl OtherSide {
-    /// That of a request; none if the request was made within this process.
+    /// The other side of a request. `None` if the request was made within this process.
     pub fn of(extensions: &Extensions) -> Option<&OtherSide> {
         extensions.get()
     }
@@ -30,12 +30,13 @@ impl OtherSide {
         self.address
     }
 
-    /// Whether the connection is open to the bearer of a token. It is not if the token has too many others.
+    /// Whether a token may use this connection. It may not if it has too many other connections.
     pub fn admits(&self, token: TokenId) -> bool {
         self.holder.admits(token)
     }
 
-    /// The DNS names of the certificate that it has shown, which is valid and of an authority of the port; none if it has shown none.
+    /// The DNS names of the client's certificate, which is valid and signed by one of the port's authorities. Empty if
+    /// the client presented none.
     pub fn certificate_names(&self) -> &[String] {
         match self.opening.get() {
             Some(Opening::Certificate(names)) => names,
@@ -43,7 +44,7 @@ impl OtherSide {
         }
     }
 
-    /// Whether it speaks plain text to a port that requires TLS: then it must not be served.
+    /// Whether the client sends plain text to a port that requires TLS. Such a client must not be served.
     pub fn lacks_tls(&self) -> bool {
         matches!(self.opening.get(), Some(Opening::LacksTls))
     }

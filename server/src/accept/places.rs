@@ -1,4 +1,4 @@
-//! Counts the connections of a port, in all and by address.
+//! Counts the connections of a port, in total and by address.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -11,7 +11,7 @@ use super::Bounds;
 pub struct Places {
     bounds: Bounds,
     taken: Mutex<Taken>,
-    /// The places of the connections on which a token was shown.
+    /// The places of the connections that presented a token.
     pub of_bearers: Arc<FairSemaphore>,
 }
 

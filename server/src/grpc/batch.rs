@@ -53,7 +53,7 @@ impl Batch {
         self.routed.canceller(index)
     }
 
-    /// Cancels the requests that may wait in the queue. Each gets the failure that `refuse` makes of it.
+    /// Cancels the requests that may wait in the queue. Each gets the failure that `refuse` returns for it.
     pub fn cancel_waiting(&mut self, refuse: impl Fn(&Call) -> Failure) -> Vec<BatchAnswer> {
         let answer = |(routed, _): Decided| BatchAnswer {
             id: routed.id,

@@ -181,7 +181,8 @@ impl PermitService for Permits {
     }
 }
 
-/// Has the leader decide one request. The rare paths are boxed, because each open call holds the memory of this future.
+/// Asks the leader to decide one request. The rare paths are boxed, because each open call holds the memory of this
+/// future.
 async fn acquire(node: &Node, call: Call, timeout: Duration) -> Result<v1::AcquirePermitResponse, Failure> {
     let Call::Command { command: Command::Acquire(acquire), .. } = &call else {
         return Err(Failure::mismatch(&call));
@@ -219,7 +220,7 @@ pub(super) fn acquired(
     decision::acquired(request, reply).map_err(|failure| failure.naming(request.resource.as_str()))
 }
 
-/// Has the leader decide a batch of requests. They are sent in their order, and may wait in the queue at the same time.
+/// Asks the leader to decide a batch of requests. They are sent in order, and may wait in the queue at the same time.
 async fn acquire_all(
     node: &Arc<Node>,
     requests: Vec<v1::AcquirePermitRequest>,
@@ -273,7 +274,7 @@ async fn acquire_all(
     Ok(v1::AcquirePermitsResponse { results: decisions.into_iter().map(result).collect() })
 }
 
-/// How soon the client must have the permit for it to be of use.
+/// How soon the permit must reach the client to be useful.
 fn usable_for(answer: &Answer) -> Option<Duration> {
     let Answer::Acquired(response) = answer else { return None };
     let Some(acquire_permit_response::Decision::Granted(granted)) = &response.decision else { return None };
@@ -302,7 +303,7 @@ async fn renew(
     decision::renewed(reply).map_err(|failure| failure.naming(&request.permit_id))
 }
 
-/// Ends a permit. The client has `sent_before` so many times that it should.
+/// Ends a permit. `sent_before` is how often the client has already sent this release.
 pub(super) async fn release(
     node: &Node,
     request: v1::ReleasePermitRequest,
@@ -336,7 +337,7 @@ async fn invalidate(
     response.map_err(|failure| failure.naming(&request.resource))
 }
 
-/// The address at which the connection of the request begins; none if the request was made within this process.
+/// The client's address. `None` if the request was made within this process.
 fn connection<T>(request: &Request<T>) -> Option<SocketAddr> {
     OtherSide::of(request.extensions()).map(OtherSide::address)
 }

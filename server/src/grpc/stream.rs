@@ -31,7 +31,8 @@ use crate::{node::Node, router::RoutedCall, status::Failure, traces::TracedCalls
 /// The response stream of `StreamPermits`.
 pub type Answers = Pin<Box<dyn Stream<Item = Result<v1::StreamPermitsResponse, Status>> + Send>>;
 
-/// The responses to the calls of a client. When it has `sent_before` the stream, any of its calls may have been.
+/// The responses to a client's calls. If the client has opened this stream before (`sent_before`), any of its calls may
+/// be a retry.
 pub fn answers(
     node: &Arc<Node>,
     calls: Streaming<v1::StreamPermitsRequest>,
@@ -62,7 +63,7 @@ struct StreamState {
     calls: Streaming<v1::StreamPermitsRequest>,
     sent_before: u32,
     open: StreamCalls,
-    /// The last leader that the client knows of. At first it takes this node for the leader.
+    /// The last leader that the client knows of. At first, the client assumes that this node leads.
     leader: NodeId,
     /// More calls may come.
     reading: bool,
@@ -93,8 +94,8 @@ impl StreamState {
                 else => self.ended = true,
             }
         }
-        // The calls that were read have their responses. Those that were not read, the client has to send to another node:
-        // this status says so.
+        // All calls that were read have their responses. This status tells the client to send the others to another
+        // node.
         let stopping = self.stopping.is_cancelled() && !mem::replace(&mut self.status_sent, true);
         stopping.then(|| Err(Failure::from(ReplicaError::ShuttingDown).into_status()))
     }

@@ -28,8 +28,8 @@ const OPEN_MAX: usize = 10_000;
 /// Bytes of results in one message: clients accept messages of up to 4 MiB, and the rest of a response is small.
 const RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// Acquires that may wait in the queue, of one stream. More are refused, not left unread: behind them in the stream may be
-/// the releases that they wait for.
+/// The maximum number of acquires of one stream that may wait in the queue. Further ones are read and refused, because
+/// the releases that they wait for may be behind them in the stream.
 pub const WAITING_MAX: usize = 10_000;
 
 /// The calls of a stream that have no response yet.
@@ -49,7 +49,7 @@ enum Cancel {
 }
 
 impl StreamCalls {
-    /// None yet. `traced` makes their spans.
+    /// Creates an empty set of calls. `traced` creates their spans.
     pub fn new(traced: TracedCalls) -> StreamCalls {
         let open = OpenCalls::new(OPEN_MAX, WAITING_MAX);
         StreamCalls {
@@ -61,7 +61,7 @@ impl StreamCalls {
         }
     }
 
-    /// A call has come, which is opened or refused next.
+    /// Records the arrival of a call, which is opened or refused next.
     pub fn trace(&mut self, id: u64, call: Option<&stream_call::Call>) {
         self.traced.begin(id, call);
     }
@@ -151,7 +151,7 @@ impl StreamCalls {
     }
 }
 
-/// How many of the responses, one at least, go into one message.
+/// How many of the responses fit into one message: at least one.
 fn fitting(answers: &[v1::StreamAnswer]) -> usize {
     let mut result_bytes = 0;
     let fit = answers.iter().take(CALLS_MAX).take_while(|answer| {

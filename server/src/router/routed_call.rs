@@ -36,7 +36,7 @@ pub struct RoutedCall {
 }
 
 impl RoutedCall {
-    /// A call of the current request's bearer.
+    /// Creates a call with the token of the current request.
     pub fn new(id: u64, call: Call, arrived: Deadline, timeout: Duration) -> RoutedCall {
         RoutedCall {
             id,

@@ -1,8 +1,8 @@
 //! The follower's side of the `Forward` stream: client calls that are open at another node, many on one stream.
 //!
-//! Every forwarded call ends in exactly one way. It gets its reply; or its connection or its leader is lost
-//! (`OutcomeUnknown`); or its client cancels it, and then the other node is sent the cancellation. A grant that arrives
-//! after that is given back.
+//! Every forwarded call ends in exactly one of three ways. It gets its reply. Or its connection or its leader is lost
+//! (`OutcomeUnknown`). Or its client cancels it: then this node forwards the cancellation, and gives back a grant that
+//! arrives afterwards.
 
 use std::sync::{
     Arc,
@@ -178,8 +178,8 @@ impl Respondent for ForwardedCalls {
     }
 }
 
-/// Queues something that frees capacity, and so must not be dropped: now, or as soon as the queue has room, ahead of new calls.
-/// Each open call causes at most two such items, which bounds them.
+/// Queues an item that frees capacity and so must not be dropped. If the queue is full, the item enters as soon as
+/// there is room, ahead of new calls. Each open call causes at most two such items, which bounds them.
 fn send_eventually(queue: &mpsc::Sender<Forwarded>, item: Forwarded) {
     // Without a runtime or a receiver, the node or the connection is ending.
     if let Err(mpsc::error::TrySendError::Full(item)) = queue.try_send(item)

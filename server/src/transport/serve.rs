@@ -25,11 +25,12 @@ use super::{
 };
 use crate::open_calls::OpenCalls;
 
-/// Replies in one message, at most: the rest goes into the next one, so that the first need not wait for the last.
+/// The maximum number of replies in one message. The rest goes into the next one, so that the first reply need not wait
+/// for the last.
 const OUTCOMES_PER_MESSAGE: usize = 1_024;
 
-/// Bytes of replies in one message, unless a single one is larger: pages of resources and figures take megabytes, and a peer accepts
-/// no message without a bound.
+/// The maximum bytes of replies in one message, unless a single reply is larger. Pages of resources and figures take
+/// megabytes, and peers limit the size of a message.
 const OUTCOME_BYTES_PER_MESSAGE: usize = 1 << 20;
 
 /// Passes the calls of a stream to the replica, and sends each reply as soon as it is decided. When the stream ends, the
@@ -84,8 +85,8 @@ impl ServedCalls {
         }
     }
 
-    /// Cancels what the message says, and starts its calls. A call that it cancels itself, because both waited for the connection, is
-    /// never started.
+    /// Applies the cancellations of a message, and starts its calls. A call and its cancellation can be in the same
+    /// message if both waited for the connection. Such a call is never started.
     fn take(&mut self, batch: ForwardBatch, from: NodeId, replica: &ReplicaHandle) {
         let ForwardBatch { group_id, mut calls, cancelled } = batch;
         let not_started: BTreeSet<_> = cancelled.into_iter().filter(|id| !self.cancel(*id)).collect();

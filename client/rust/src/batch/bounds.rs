@@ -4,39 +4,42 @@ use std::time::Duration;
 
 use crate::error::Error;
 
-/// Batches at once, at most.
+/// The maximum number of concurrent batches.
 const BATCHES_MAX: u32 = 10_000;
 
 /// The longest time that a batch is open for more records.
 const LINGER_MAX: Duration = Duration::from_secs(3_600);
 
-/// How records become batches. More may be said here one day: begin with the default, as in `BatchBounds::default().size(200)`.
+/// How records are grouped into batches. Later versions may add fields, so start from the default, as in
+/// `BatchBounds::default().size(200)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchBounds {
-    /// Records in a batch, at most: 1 or more. HubSpot takes 100, Salesforce's composite calls 200. Default 100.
+    /// The maximum number of records in a batch: 1 or more. HubSpot accepts 100, and Salesforce's composite calls 200.
+    /// Default 100.
     pub size: usize,
-    /// How long a batch is open for more records before it asks for its permit: at most 1 h. Default 50 ms.
+    /// How long a batch accepts more records before it requests its permit: at most 1 h. Default 50 ms.
     pub linger: Duration,
-    /// Batches under way at once: 1 to 10,000. Further records wait until one of them has ended, and then go in full batches. Default 8.
+    /// The number of concurrent batches: 1 to 10,000. Further records wait until a batch has ended, and are then sent
+    /// in full batches. Default 8.
     pub batches: u32,
 }
 
 impl BatchBounds {
-    /// The same with another `size`.
+    /// Sets `size`.
     #[must_use]
     pub fn size(mut self, size: usize) -> BatchBounds {
         self.size = size;
         self
     }
 
-    /// The same with another `linger`.
+    /// Sets `linger`.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> BatchBounds {
         self.linger = linger;
         self
     }
 
-    /// The same with another `batches`.
+    /// Sets `batches`.
     #[must_use]
     pub fn batches(mut self, batches: u32) -> BatchBounds {
         self.batches = batches;

@@ -5,7 +5,7 @@ use crate::{
     call::{Observation, Observe},
 };
 
-/// What a vendor answered to a batch: what it said as a whole, and what became of each record, in their order.
+/// A vendor's answer to a batch: the overall response, and the result of each record, in order.
 #[derive(Clone, Debug)]
 pub struct BatchReply<T, E> {
     /// The answer as a whole.

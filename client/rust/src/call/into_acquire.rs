@@ -2,7 +2,7 @@
 
 use crate::{acquire::request::Acquire, client::Client};
 
-/// What a permit can be asked with: the name of a resource, or a request.
+/// A value that describes the permit to request: a resource name, or a request.
 pub trait IntoAcquire {
     /// The request.
     fn into_acquire(self, client: &Client) -> Acquire;
@@ -14,7 +14,7 @@ impl IntoAcquire for Acquire {
     }
 }
 
-/// The same request once more: for a permit of its own, unless it [has a name](Acquire::request_id).
+/// Copies the request. The copy gets its own permit, unless it [has a request id](Acquire::request_id).
 impl IntoAcquire for &Acquire {
     fn into_acquire(self, _: &Client) -> Acquire {
         self.clone()

@@ -1,4 +1,4 @@
-//! Permits that are waited for through pauses and outages.
+//! Waits for a permit through pauses and outages.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use crate::{
     error::Error,
 };
 
-/// Permits in a row that may be too old for a call.
+/// How many consecutive permits may be too old before the call fails.
 const LATE_MAX: u32 = 3;
 
-/// A permit that can be used now, or what another's call came to, within what is left of the call's patience. Each time that it is
-/// asked for, it waits for its turn at the server for as long as the request says. After an unknown outcome the same request id is asked
-/// for again, as it may have been granted; if it is given up then, so is what it was granted.
+/// Returns a usable permit, or the result of another caller's call, within the call's remaining patience. Each attempt
+/// waits at the server for as long as the request allows. After an unknown outcome, the next attempt reuses the request
+/// id, because the permit may have been granted. If the call gives up then, that permit is given back.
 pub(super) async fn patiently(request: &Acquire, left: &mut Duration) -> Result<Coalesced, Error> {
     let mut denials = 0;
     let mut asked = request.times(1);
@@ -53,7 +53,7 @@ pub(super) async fn patiently(request: &Acquire, left: &mut Duration) -> Result<
     }
 }
 
-/// A permit that can be used now, or what another's call came to, or why there is neither.
+/// Returns a permit that can be used now, or the result of another caller's call.
 async fn usable_permit(request: &Acquire) -> Result<Coalesced, Error> {
     let place = request.client.lines().enter(&request.request, request.wait_left()).await;
     let mut asked = request.same().wait_up_to(request.wait_left().saturating_sub(place.waited));
@@ -70,7 +70,7 @@ async fn usable_permit(request: &Acquire) -> Result<Coalesced, Error> {
     usable(ask::ask_coalesced(asked, ByCall).await)
 }
 
-/// The system may have stopped the thread for a moment since the permit was taken: then it goes back.
+/// Gives back a permit that has become too old, because the system may have suspended the thread since it arrived.
 fn usable(decided: Result<Coalesced, Error>) -> Result<Coalesced, Error> {
     match decided {
         Ok(Coalesced::Permit(permit)) => match permit.ensure_usable() {

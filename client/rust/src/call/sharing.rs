@@ -5,22 +5,22 @@ use std::time::Duration;
 use super::observe::Observation;
 use crate::permit::kept_result::KeptResult;
 
-/// What others have of a call.
+/// Determines the result that other callers get from a call.
 pub(super) struct Sharing<T> {
     pub(super) keep_for: Duration,
-    /// The part of what a try returned that is for all.
+    /// Extracts the shared part of a try's return value.
     pub(super) bytes: fn(&T) -> Option<Vec<u8>>,
-    /// Nobody is to make the call again that may have been carried out.
+    /// No caller may repeat a call that the vendor may have executed.
     pub(super) is_made_once: bool,
 }
 
 impl<T> Sharing<T> {
-    /// What others have when nobody has heard how the call went.
+    /// The result for other callers if the call's outcome is never reported.
     pub(super) fn unless_heard(&self) -> Option<KeptResult> {
         self.is_made_once.then(|| KeptResult::outcome_unknown(self.keep_for))
     }
 
-    /// What others have when it went so; none: the next one makes it.
+    /// The result for other callers after this observation. `None` means that the next caller makes the call.
     pub(super) fn result(&self, value: Option<&T>, observation: &Observation) -> Option<KeptResult> {
         let may_be_done = match observation {
             Observation::Answered(answer) => matches!(answer.status(), 0..400 | 500..),

@@ -1,4 +1,4 @@
-//! Calls whose result is for their caller alone; `share.rs` has the others.
+//! Calls whose result is not shared. `share.rs` has the shared ones.
 
 use std::sync::Arc;
 
@@ -12,15 +12,16 @@ use super::{
 use crate::{error::Error, permit::Permit};
 
 impl Limiter {
-    /// Makes a call to a resource, which is named, or asked for in detail by [`Client::acquire`](crate::Client::acquire). `work` makes it, once for each
-    /// try, with the permit that it is given: use the credential [`Permit::key`], and keep the permit no longer than the call takes.
+    /// Makes a call under a permit. Pass a resource name, or a request from
+    /// [`Client::acquire`](crate::Client::acquire). `work` runs once for each try and receives the permit. Use the
+    /// credential that [`Permit::key`] names, and do not keep the permit after the call.
     ///
-    /// What `work` returned last is the result, also if that is an answer like 404; but not what the vendor refused for a limit, after all
-    /// tries.
+    /// Returns the last value of `work`, even for a response such as 404. If the vendor still refuses the call because
+    /// of a limit after all tries, returns an error.
     ///
     /// # Errors
     /// [`CallError`]; for a limit, whatever the status is, [`CallError::Limited`], or with `work`'s own error [`CallError::Failed`].
-    /// [`Error::Invalid`] in it for a request with an id of its own: each try is a request.
+    /// If the request has its own id, the error contains [`Error::Invalid`], because each try needs a new id.
     pub async fn call<T, E, F>(
         &self,
         request: impl IntoAcquire,
@@ -34,7 +35,7 @@ impl Limiter {
         self.returned(request, work).await?.served()
     }
 
-    /// The same for those who hand on whatever the vendor says: a refusal for a limit is an answer like any other.
+    /// The same for callers that pass on every response: a refusal because of a limit is returned like any other.
     #[cfg(any(feature = "reqwest", feature = "tower"))]
     pub(crate) async fn forward<T, E, F>(
         &self,
@@ -59,7 +60,7 @@ impl Limiter {
         E: Observe,
         F: Future<Output = Result<T, E>>,
     {
-        // Thousands may wait, and each future that holds another is moved with all of it.
+        // Thousands of calls may wait, and moving a future also moves every future that it contains.
         match Box::pin(self.run(request.into_acquire(&self.client), None, work)).await? {
             End::Returned(returned) => Ok(returned),
             End::Shared(_) => Err(CallError::NoPermit { error: Error::incomplete("permit"), tries: 0 }),

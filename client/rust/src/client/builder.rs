@@ -40,8 +40,8 @@ impl Client {
         ClientBuilder::new(nodes)
     }
 
-    /// A client of the nodes that [`NODES_VARIABLE`] lists; by default, [`NODES_DEFAULT`]. It shows the token that the environment has
-    /// ([`ClientBuilder::from_env`]).
+    /// Creates a client for the nodes in [`NODES_VARIABLE`], or else [`NODES_DEFAULT`]. It takes its token from the
+    /// environment ([`ClientBuilder::from_env`]).
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -59,7 +59,7 @@ impl ClientBuilder {
         ClientBuilder { nodes, security: Security::default() }
     }
 
-    /// The token and the authorities that the environment has: [`TOKEN_VARIABLE`], [`TOKEN_FILE_VARIABLE`] and
+    /// Reads the token and the certificate authorities from [`TOKEN_VARIABLE`], [`TOKEN_FILE_VARIABLE`] and
     /// [`AUTHORITIES_VARIABLE`].
     ///
     /// # Errors
@@ -80,35 +80,35 @@ impl ClientBuilder {
         })
     }
 
-    /// The authorities (PEM) of the nodes' certificates; by default those of the system. Nodes that are given without `http://` are
-    /// then spoken to over TLS.
+    /// Sets the authorities (PEM) of the nodes' certificates. The default is the system's. Once you set them, the
+    /// client uses TLS for every address without `http://`.
     pub fn authorities(mut self, pem: impl Into<Vec<u8>>) -> ClientBuilder {
         self.security.authorities = Some(pem.into());
         self
     }
 
-    /// The certificate that the client shows, and its private key (PEM).
+    /// Sets the client certificate and its private key (PEM).
     pub fn certificate(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> ClientBuilder {
         self.security.identity = Some((certificate.into(), key.into()));
         self
     }
 
-    /// The token by which the cluster knows the client.
+    /// Sets the token that authenticates the client.
     pub fn token(mut self, token: impl Into<String>) -> ClientBuilder {
         self.security.token = Token::Given(token.into());
         self
     }
 
-    /// A file with the token. It is read again while the client is used.
+    /// Reads the token from a file. The client reloads the file while it is in use.
     pub fn token_file(mut self, path: impl AsRef<Path>) -> ClientBuilder {
         self.security.token = Token::in_file(path.as_ref());
         self
     }
 
-    /// The client. It connects when it is first used.
+    /// Creates the client. It connects on first use.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for no node at all, for what is not an address, and for certificates and tokens that cannot be used.
+    /// [`Error::Invalid`] if there is no node, or if an address, certificate or token is invalid.
     pub fn connect(self) -> Result<Client, Error> {
         self.security.check_token()?;
         Client::with_security(self.nodes, self.security)

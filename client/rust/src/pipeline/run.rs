@@ -1,4 +1,4 @@
-//! A pipeline at work: one loop that takes, begins and counts.
+//! Runs a pipeline: one loop takes tasks, starts them and counts their results.
 
 use std::{
     collections::HashMap,
@@ -28,10 +28,10 @@ use crate::{
     work_report,
 };
 
-/// Calls under way at once, at most.
+/// The maximum number of concurrent calls.
 const CONCURRENCY_MAX: usize = 10_000;
 
-/// Of so many places one is kept for tasks of high priority, where tasks have priorities of their own.
+/// If tasks have their own priorities, one in this many places is reserved for high priority.
 const URGENT_SHARE: usize = 8;
 
 impl<T, E> Pipeline<T, E>
@@ -39,19 +39,20 @@ where
     T: Send + Sync + 'static,
     E: Observe + Send + 'static,
 {
-    /// Drains the stream. `work` makes the call of a task, once for each try; what it gives back counts as done if the vendor
-    /// answered with a status below 400, and does not mean a limit with that as Shopify does
+    /// Processes all tasks of the stream. `work` makes a task's call, once for each try. A task is done if the vendor
+    /// responds with a status below 400, unless that response reports a limit, as Shopify's can
     /// ([`CallError::Limited`](crate::CallError::Limited)).
     ///
-    /// Where all tasks ask for the same permit, and the cluster says that there can be none, such as for a resource that does not exist, no
-    /// more tasks begin, and those that were taken are handed back as by [`until`](Pipeline::until). The same happens when the client is closed.
+    /// If all tasks request the same permit and the cluster can never grant it, for example because the resource does
+    /// not exist, the pipeline starts no more tasks. It hands back the tasks that it has taken, as
+    /// [`until`](Pipeline::until) does. The same happens when you close the client.
     ///
     /// Dropping the future stops all calls. Slots that they hold are free when their leases end, unless the limiter
     /// [says otherwise](crate::Limiter::unanswered).
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a concurrency or a look-ahead out of range, and why no task can have a permit. What becomes of single tasks
-    /// is no error of the pipeline's.
+    /// [`Error::Invalid`] if the concurrency or the look-ahead is out of range, or the error that prevents all tasks
+    /// from getting a permit. The failure of a single task is not an error of the pipeline.
     pub async fn run<V, W, F>(self, tasks: impl Stream<Item = T> + Send, work: W) -> Result<Progress, Error>
     where
         V: Observe + Send + 'static,
@@ -69,17 +70,17 @@ where
     }
 }
 
-/// A pipeline at work.
+/// A running pipeline.
 struct Run<T, E, W> {
     pipeline: Pipeline<T, E>,
     work: Arc<W>,
     queue: Queue<T>,
     calls: JoinSet<Result<(), Failure<E>>>,
     begun: HashMap<Id, Begun<T>>,
-    /// Of those that have begun, those that are not urgent.
+    /// How many of the running tasks are not urgent.
     patient: usize,
     progress: Progress,
-    /// Tells the calls that wait for a permit or for another try.
+    /// Stops the calls that wait for a permit or a retry.
     stopped: watch::Sender<bool>,
     /// Why no task can have a permit.
     problem: Option<Error>,
@@ -141,7 +142,7 @@ where
                     self.problem = Some(Error::closed());
                     self.stopped.send_replace(true);
                 }
-                // What has ended makes room for what is to begin.
+                // Finished tasks make room for new ones.
                 Some(ended) = self.calls.join_next_with_id() => self.end(ended).await,
                 () = &mut self.pipeline.until, if may_stop => {
                     (flows, may_stop) = (false, false);
@@ -156,7 +157,7 @@ where
         }
     }
 
-    /// Tasks that have not begun, when none is to begin any more.
+    /// The tasks that have not started when the pipeline stops.
     async fn hand_back(&mut self) {
         while let Some(queued) = self.queue.pop(Urgency::Low) {
             self.bury(DeadLetter { task: Arc::new(queued.task), failure: Failure::Stopped, tries: 0 }).await;
@@ -179,7 +180,7 @@ where
         self.progress.taken += 1;
     }
 
-    /// The next task that there is a place for.
+    /// The next task that has a free place.
     fn next(&mut self) -> Option<Queued<T>> {
         let places = self.pipeline.concurrency;
         let kept = if self.pipeline.prioritised && places > 1 { places.div_ceil(URGENT_SHARE) } else { 0 };
@@ -240,7 +241,7 @@ where
         }
     }
 
-    /// Why no other task would have a permit, either.
+    /// Why no other task would get a permit either.
     fn problem_of_all(&self, failure: &Failure<E>) -> Option<Error> {
         match failure {
             Failure::Call(CallError::NoPermit { error, .. }) if !self.pipeline.prioritised => {

@@ -18,7 +18,7 @@ pub(super) struct LimitGauge {
     pub period: Option<Nanos>,
 }
 
-/// The limits of which the greatest shares are in use. Never has more than twice as many as are shown.
+/// The limits with the highest share in use. Holds at most twice as many as are shown.
 #[derive(Debug, Default)]
 pub(super) struct Fullest {
     limits: Vec<LimitGauge>,

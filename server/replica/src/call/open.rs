@@ -15,7 +15,7 @@ pub struct OpenCall<C> {
     pub number: CallNumber,
     /// Where the reply goes.
     pub caller: C,
-    /// The token with which it came. An operator may revoke it while the request waits.
+    /// The call's token. An operator may revoke it while the request waits.
     pub(crate) token: Option<TokenId>,
     /// Whether the client may have sent it before.
     pub(crate) is_retry: bool,

@@ -42,8 +42,8 @@ use super::{
 /// Events of one kind that the replica handles before its next [`Replica::flush`].
 const DRAINED_MAX: usize = 4_096;
 
-/// Bytes of entries that are applied before other tasks get their turn: more than a busy leader commits at a time, and some 50 ms
-/// of work.
+/// How many bytes of entries are applied before other tasks can run. This is more than a busy leader commits at a time,
+/// and about 50 ms of work.
 const APPLIED_AT_ONCE_BYTES: usize = 1 << 20;
 
 /// Ticks between two checks of the free space of the disk.
@@ -52,9 +52,9 @@ const DISK_CHECK_TICKS: u64 = 20;
 /// How a node begins when its data directory is empty. Otherwise it continues from its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Beginning {
-    /// As one of these voters of a new cluster. All of them must be configured with the same ones.
+    /// As one of these voters of a new cluster. All voters must be configured with the same list.
     Found(Members),
-    /// Without a configuration: it waits until the leader of a cluster, to which it was added, contacts it.
+    /// Without a configuration. The node waits until a cluster has added it and the leader contacts it.
     Join,
 }
 
@@ -63,12 +63,12 @@ pub enum Beginning {
 pub struct NodeConfig {
     /// How it begins.
     pub beginning: Beginning,
-    /// Followers without contact with the leader for so long, or up to twice as long, elect another.
+    /// Followers start an election after one to two times this long without contact with the leader.
     pub election_timeout: Duration,
     /// Bytes of log after which a snapshot is taken and the log is cut.
     pub snapshot_log_bytes: u64,
-    /// Bytes that are kept free on the disk: below, another node is to lead, and while no voter has room, everything that has to be
-    /// written is refused.
+    /// Bytes to keep free on the disk. Below this, the node hands over leadership. If no voter has room, all writes are
+    /// refused.
     pub disk_reserve_bytes: u64,
 }
 
@@ -95,7 +95,7 @@ struct Driver {
     /// Taken from the inbox and not handled yet. Empty between two rounds.
     calls: Vec<(Call, OpenCall<ReplySender>)>,
     stored: mpsc::UnboundedReceiver<Stored>,
-    // None once shutdown was requested, or nobody is left who could request it.
+    // `None` once shutdown was requested, or the sender was dropped.
     shutdown: Option<oneshot::Receiver<()>>,
     ticker: Interval,
     ticks: u64,
@@ -113,7 +113,7 @@ enum Wakeup {
     CallsReceived,
     Stored(Stored),
     ShutdownSenderDropped,
-    /// The turn of a waiting request may have come, or its patience ended.
+    /// A waiting request may have its turn, or its wait has ended.
     TurnsDue,
 }
 
@@ -163,7 +163,7 @@ impl Driver {
             let Ok(event) = self.inbox.peer_events.try_recv() else { break };
             self.handle(Event::Peer(event))?;
         }
-        // Other threads may add more all the while, and ticks must not wait for them.
+        // Other threads can keep adding events, and ticks must not wait for them.
         for _ in 0..self.inbox.abandoned.len().min(DRAINED_MAX) {
             let Ok(abandoned) = self.inbox.abandoned.try_recv() else { break };
             self.handle(abandoned.into())?;
@@ -175,7 +175,7 @@ impl Driver {
         let now = clock::read();
         for (call, mut open) in self.calls.drain(..) {
             if call.wait().is_some() {
-                // It may take an hour, and the waiting queue has bounds of its own.
+                // The wait can take an hour, and the waiting queue has its own bounds.
                 open.caller.leave_place();
             }
             if !open.caller.is_closed() {
@@ -212,7 +212,7 @@ impl Driver {
         }
         self.effects.publish_progress(&self.replica, &self.inbox.status);
         while let Ok(reader) = self.inbox.readers.try_recv() {
-            // A reader that has given up needs none.
+            // Skip readers that have given up.
             let _ = reader.try_send(self.replica.figures(clock::read()));
         }
         Ok(())

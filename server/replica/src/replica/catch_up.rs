@@ -11,17 +11,18 @@ use super::{
 };
 use crate::call::OpenCall;
 
-/// How far back a turn is granted that came since the last entry: longer than a round through the log takes on slow disks. Where grants are
-/// closer together than this, so many come at once.
+/// How far back the leader grants turns that came since the last entry. This is longer than a round through the log on
+/// slow disks. Grants that are closer together than this arrive in groups.
 const CATCH_UP_MAX: Nanos = Nanos::from_millis(50);
 
 /// The maximum number of turns in one catch-up. Each has its own entry.
 const CATCH_UP_TURNS_MAX: usize = 64;
 
 impl<C> Replica<C> {
-    /// Proposes the turns that came since the last entry was packed where a bucket would lose their rate, each in an entry that
-    /// is stamped with the moment of the turn. One turn in each round through the log would give those who wait a fraction of the
-    /// rate. To everybody else such an entry is one that took a little longer to reach a quorum.
+    /// Proposes the turns that came since the last entry was packed, for buckets that would otherwise lose their rate.
+    /// With only one turn for each round through the log, waiting requests would get a fraction of the rate. Each turn
+    /// gets its own entry, stamped with the time of the turn. To the rest of the system, it looks like an entry that
+    /// took a little longer to reach a quorum.
     pub(super) fn catch_up(&mut self, moment: QueueTime, wall_at_most: WallTime) {
         let limiter = self.machine.limiter();
         let Some(Leadership { proposals, .. }) = &self.leadership else { return };
@@ -49,8 +50,9 @@ impl<C> Replica<C> {
         }
     }
 
-    /// After a stall, the queue of commands holds requests that arrived before the turns of the last `passed`. Those that are going
-    /// to wait enter the waiting queue as of the first of these turns, so that no less urgent request takes the turns from them.
+    /// After a stall, the command queue holds requests that arrived before the turns of the last `passed`. Moves those
+    /// that will wait into the waiting queue, as of the first of these turns, so that less urgent requests cannot
+    /// overtake them.
     fn enter_held_back(&mut self, moment: QueueTime, passed: Nanos) {
         let Some(Leadership { queue, waiters, .. }) = &mut self.leadership else { return };
         if waiters.queue.is_empty() {

@@ -1,7 +1,7 @@
 //! The state that only a leader has: queued calls, waiting requests and proposals, and the rules for all three.
 //!
-//! All of it ends with the leadership. A call that was not proposed did not take effect, and its caller is told so. A proposal
-//! may still be committed by the next leader: its callers are told that the outcome is unknown.
+//! This state ends with the leadership. A call that was not proposed had no effect, and its reply says so. The next
+//! leader may still commit a proposal, so its callers get `OutcomeUnknown`.
 
 use std::collections::VecDeque;
 
@@ -36,8 +36,8 @@ const WRITES_OPEN_MAX: usize = 2;
 /// committed. Each entry costs every node a sync, a message and some wake-ups, whatever is in it.
 const ENTRIES_OPEN_MAX: u64 = 2;
 
-/// So many queued commands are proposed in spite of [`ENTRIES_OPEN_MAX`]: for them, the cost of an entry is small. Otherwise a
-/// slow quorum would have two entries at a time, however many calls wait.
+/// This many queued commands are proposed despite [`ENTRIES_OPEN_MAX`], because an entry costs little for each of them.
+/// Otherwise a slow quorum would get only two entries at a time, however many calls wait.
 const COMMANDS_BATCHED: usize = 1_024;
 
 /// A term of this node as the leader.
@@ -159,7 +159,7 @@ impl<C> Replica<C> {
                 }
                 leadership.queue.push_back((command, Some(open)));
             }
-            // The call of a token was taken out of it, and work was counted.
+            // By now, a token's call has been unwrapped and work has been counted.
             Call::OfToken { .. } | Call::CountWork(_) => {
                 self.reply(open.caller, Err(ReplicaError::TokenEnded))
             }
@@ -172,7 +172,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// A grant found no caller: it is given back through the log.
+    /// Gives back, through the log, a grant whose caller has gone.
     pub(super) fn give_back(&mut self, permit: PermitId) {
         if let Some(leadership) = &mut self.leadership {
             leadership.queue.push_back((Command::GiveBack(permit), None));
@@ -182,8 +182,8 @@ impl<C> Replica<C> {
     /// Proposes one entry with as many queued commands as fit, and the waiting requests whose turn it is. Requests that the
     /// applied state denies get their reply at once, without the log.
     ///
-    /// Nothing is decided while cluster time stands still: a grant of that time would age all at once when the outage is
-    /// credited, and a lease or a window could end as soon as it had begun.
+    /// The leader decides nothing while cluster time stands still. A grant from that period would age all at once when
+    /// the outage is credited, so a lease or a window could end as soon as it began.
     pub(super) fn propose(&mut self, now: ClockReading) {
         if self.leadership.is_none() {
             return;
@@ -242,8 +242,8 @@ impl<C> Replica<C> {
             || (uncommitted >= ENTRIES_OPEN_MAX && queued < COMMANDS_BATCHED)
     }
 
-    /// Raft has dropped the proposal. Requests that may wait return to the waiting queue. Permits that are given back go into the
-    /// next entry, because nobody would send them again. The other calls are refused.
+    /// Handles a proposal that Raft has dropped. Requests that may wait return to the waiting queue. Returned permits
+    /// go into the next entry, because no client would resend them. The other calls are refused.
     fn drop_proposal(
         &mut self,
         entry: Entry,
@@ -278,8 +278,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Looks for an anchor if the leader's clock has none; in a new cluster, the first time is worth an entry. Returns what the
-    /// wall clocks show at most, if time runs.
+    /// Anchors the leader's clock if it has no anchor. A new cluster records its first time in an entry. If time is
+    /// running, returns an upper bound of the wall clocks.
     fn resume_clock(&mut self, now: ClockReading) -> Option<WallTime> {
         let state = self.machine.limiter().now();
         // Until the leadership is established, the last stamp may not be applied yet, and the outage counts from that stamp.

@@ -1,12 +1,12 @@
-//! Planned transfers of leadership: by an operator's call, because the leader is to be removed, because its disk is low or
-//! slow, or because it shuts down.
+//! Planned transfers of leadership. A leader hands over when an operator asks for it, when it is to be removed, when
+//! its disk is low or slow, or when it shuts down.
 //!
 //! First the leader proposes nothing new, until its proposals are applied and their callers have replies. Then it tells the
 //! other voter, which has the whole log by now, to stand for election. Calls that arrived meanwhile go to the new leader.
 //!
-//! A node whose disk is low stands for election all the same: it may be the only one with a complete log. It hands over
-//! once it has won. (Raft's priorities could keep it from winning, but voters that compare them before logs may elect
-//! nobody.)
+//! A node whose disk is low still stands for election, because it may be the only one with a complete log. It hands
+//! over once it has won. Raft's priorities could keep it from winning, but voters that compare priorities before logs
+//! may elect no leader at all.
 
 use raft::{INVALID_ID, StateRole};
 use tollgate_limiter::{Nanos, seeded_bug};
@@ -48,7 +48,7 @@ enum Purpose<C> {
 }
 
 impl<C> Replica<C> {
-    /// Hands over to this voter; 0: to the best one.
+    /// Hands over to this voter, or to the best one if the id is 0.
     pub(super) fn transfer_leadership(&mut self, to: NodeId, caller: C) {
         let target = match to {
             0 => self.best_voter().ok_or(MemberRefusal::LastVoter(self.config.id)),
@@ -76,8 +76,8 @@ impl<C> Replica<C> {
         }
     }
 
-    /// A leader without room refuses whatever has to be written. While no other voter has room, it stays: an election would not
-    /// help.
+    /// A leader without disk space refuses all writes. It stays leader while no other voter has space, because an
+    /// election would not help.
     pub(super) fn hand_over_if_disk_is_low(&mut self) {
         let is_established = self.leadership.as_ref().is_some_and(|leadership| leadership.is_established);
         if self.disk_is_low

@@ -1,7 +1,7 @@
 //! Packs the next entry: the queued commands in the order of their arrival, then the waiting requests whose turn it is.
 //!
-//! If nobody waits for its resource, a request is refused by the applied state, or proposed. If somebody waits, a new request
-//! enters the queue, even if it may not wait: then it gets its reply at the next turn.
+//! If no request waits for its resource, a new request is either refused by the applied state or proposed. Otherwise it
+//! enters the waiting queue. A request that may not wait enters too, and gets its reply at the next turn.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ use super::{
     in_flight::CommandsByResource,
 };
 
-/// An entry in the making.
+/// An entry that is being packed.
 pub(super) struct Draft<C> {
     pub entry: EntryBuilder,
     /// The call of each command; `None` for the leader's own commands.
     pub calls: Vec<Option<OpenCall<C>>>,
-    /// What it does to resources.
+    /// The commands of the entry, by resource.
     pub claims: CommandsByResource,
     /// The last request that the applied state did not refuse. While an entry is packed neither the state nor the time changes, so
     /// the same request would not be refused if it came again.

@@ -16,23 +16,23 @@ use super::{
     open_requests::OpenRequests,
 };
 
-/// At least this passes between two checks for turns that come due with time. What an event changes is checked at once.
+/// The minimum time between two checks for turns that come due with time. An event triggers a check at once.
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(1);
 
-/// How long after the election the waiters of the previous leader have to come again.
+/// How long after the election the previous leader's waiters have to return.
 pub(super) const RETURN_GRACE: Nanos = Nanos::from_millis(200);
 
 /// The waiters of the previous leader, on their way to this one.
 #[derive(Default)]
 pub(super) struct Returning {
-    /// Those that have arrived wait for these resources.
+    /// The resources for which returned waiters wait.
     resources: BTreeSet<ResourceName>,
-    /// Until then, nobody's turn comes there.
+    /// Until then, no turn is granted at these resources.
     until: Nanos,
 }
 
 impl Returning {
-    /// A request arrives that has waited before.
+    /// Records the arrival of a request that has waited before.
     pub fn arrive<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceName>, now: Nanos) {
         if now < self.until {
             self.resources.extend(resources.cloned());
@@ -53,9 +53,9 @@ pub(super) struct Waiters<C> {
     pub returning: Returning,
     // When the queue was last checked for turns.
     checked_at: Nanos,
-    // At that check, some waiters were next and could not be proposed yet: check again at the next occasion.
+    // At that check, some waiters were next but could not be proposed yet. Check again when an entry is applied.
     is_blocked: bool,
-    // There is such an occasion: an entry was applied.
+    // An entry was applied since then.
     needs_check: bool,
 }
 
@@ -99,7 +99,7 @@ impl<C> Waiters<C> {
         }
     }
 
-    /// Whether anybody waits for this resource.
+    /// Whether any request waits for this resource.
     pub fn has_waiters(&self, resource: &ResourceName) -> bool {
         self.queue.has_waiters(resource)
     }
@@ -109,8 +109,8 @@ impl<C> Waiters<C> {
         self.is_blocked || !self.retries.is_empty() || self.queue.next_wake().is_some_and(|wake| wake <= now)
     }
 
-    /// Takes the waiters whose turn it is, or whose wait is over. At most `most` have their turn, and none at resources for
-    /// which too much is in flight.
+    /// Takes the waiters whose turn has come or whose wait is over. At most `most` get a turn, and none at a resource
+    /// with too much in flight.
     pub fn take_turns(
         &mut self,
         moment: QueueTime,

@@ -3,14 +3,14 @@
 //! The queue (crate `tollgate-queue`) decides whose turn it is. This file reports events to the queue, and proposes the
 //! requests that it chooses.
 //!
-//! * The queue tries out its choices on the applied state, which does not contain proposals that are not applied yet. So
-//!   nobody's turn comes at a resource while acquires of it are proposed and not applied; the requests that the queue chooses
-//!   after that are granted, and no others are proposed. Where time that passes unused is lost, the choice is made at once, by a
-//!   copy that contains the proposals (`in_flight.rs`): at resources with slots, and at buckets that would lose their rate
-//!   ([`Replica::catch_up`]).
-//! * The queue is not replicated, and ends with the leadership. The waiting callers are told that nothing was done, and call
-//!   the next leader with the time that they have waited. For [`super::waiters::RETURN_GRACE`] from its beginning, a leader
-//!   grants no turn at a resource to which waiters return, so that they can get back into their old order.
+//! * The queue tests its choices on the applied state, which lacks pending proposals. So it grants no turn at a
+//!   resource while acquires of that resource are proposed but not applied. The requests that it chooses afterwards are
+//!   granted, and no others are proposed. Resources with slots, and buckets that would lose their rate
+//!   ([`Replica::catch_up`]), cannot make up for idle time. For them the queue chooses at once, on a copy that includes
+//!   the proposals (`in_flight.rs`).
+//! * The queue is not replicated, and ends with the leadership. Waiting callers learn that nothing was done, and call
+//!   the next leader with the time that they have waited. For its first [`super::waiters::RETURN_GRACE`], a new leader
+//!   grants no turn at a resource to which waiters return, so that they get their old order back.
 //! * A waiting request is in one of three places: the queue of commands, the waiting queue, or a proposal. One that is
 //!   cancelled is forgotten in all of them at once.
 
@@ -34,15 +34,15 @@ use super::{
     packing::{Draft, named},
 };
 
-/// Waiting requests whose turn comes in one entry, at most; the others' turn comes in the next one.
+/// The maximum number of turns in one entry. The other requests get their turn in the next entry.
 const TURNS_MAX: usize = 256;
 
 /// When to try again, at the earliest, after the queue was full.
 const QUEUE_FULL_RETRY_AFTER: Nanos = Nanos::from_secs(1);
 
 impl<C> Replica<C> {
-    /// When the turn of a waiting request may come, or its patience ends, by this node's monotonic clock: [`Replica::flush`] is to
-    /// be called then, if not before.
+    /// The latest time, by this node's monotonic clock, at which to call [`Replica::flush`]: a waiting request may have
+    /// its turn then, or its wait ends.
     pub fn next_wake(&self) -> Option<Nanos> {
         self.leadership.as_ref().and_then(|leadership| leadership.waiters.next_wake())
     }
@@ -88,7 +88,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Adds the requests to the entry whose turn it is, and replies to those whose wait is over.
+    /// Adds the requests whose turn has come to the entry, and replies to those whose wait is over.
     pub(super) fn take_turns(&mut self, moment: QueueTime, draft: &mut Draft<C>) {
         let most = if draft.entry.is_full() || self.disk_is_low { 0 } else { TURNS_MAX };
         for turn in self.turns(moment, most, Some(draft)) {
@@ -118,8 +118,8 @@ impl<C> Replica<C> {
         waiters.take_turns(moment, most, &in_flight)
     }
 
-    /// Wakes those who wait for slots that the command frees, so that the same entry gives the slots on. After one round more
-    /// through the log, nobody would have used them for that long.
+    /// Wakes the requests that wait for slots that the command frees, so that the same entry grants those slots again.
+    /// Otherwise the slots would stay unused for one more round through the log.
     pub(super) fn give_on_slots(&mut self, command: &Command, draft: &mut Draft<C>) {
         let Some(Leadership { waiters, .. }) = &mut self.leadership else { return };
         let limiter = self.machine.limiter();
@@ -189,7 +189,7 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Lets a request that was proposed in vain wait again, unless its client has cancelled it.
+    /// Returns a request whose proposal failed to the waiting queue, unless its client has cancelled it.
     pub(super) fn requeue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, moment: QueueTime) {
         if self.leadership.as_ref().is_some_and(|leadership| leadership.waiters.is_expected(&call)) {
             self.enter(acquire, call, moment);
@@ -222,8 +222,9 @@ impl<C> Replica<C> {
     }
 }
 
-/// The resource of which a request has taken nothing that was refused at last. Those who wait may have stopped for what it was to
-/// take: a rehearsal does not know what a token has elsewhere, how many leases there are, nor reports that came just before.
+/// The resource of a request that was refused in the end, and so took nothing. Waiting requests may have been held back
+/// for what it was expected to take. The queue's trial cannot foresee such a refusal: it does not know a token's use
+/// elsewhere, the number of leases, or reports that have just arrived.
 fn untouched_by(command: &Command) -> Option<&ResourceName> {
     match command {
         Command::Acquire(acquire) => Some(&acquire.resource),
@@ -241,7 +242,7 @@ fn changed_by(command: &Command) -> Option<&ResourceName> {
         Command::PauseResource(order) => Some(&order.resource),
         Command::ResumeResource(order) => Some(&order.resource),
         Command::SetKeyState(order) => Some(&order.resource),
-        // Nobody waits who could have had the results that are dropped.
+        // No waiting request could have used the dropped results.
         Command::InvalidateResults(_)
         | Command::Acquire(_)
         | Command::AcquireFrom { .. }

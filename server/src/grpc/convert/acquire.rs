@@ -16,7 +16,7 @@ use tollgate_replica::call::{Call, Wait};
 use super::{alternatives::alternatives, coalesce::coalesce_key};
 use crate::bearer;
 
-/// Entries of `amounts`, at most.
+/// The maximum number of entries in `amounts`.
 const AMOUNTS_MAX: usize = 16;
 /// The longest `max_wait` that a request can state.
 const MAX_WAIT: Nanos = Nanos::from_secs(3600);
@@ -32,8 +32,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Parses and checks a request. The request waits in
-    /// the queue for `queue_wait_max` at most, even if it asks for more.
+    /// Parses and checks a request. The request waits in the queue for at most `queue_wait_max`, even if it asks for
+    /// more.
     pub fn read(
         &mut self,
         mut request: v1::AcquirePermitRequest,

@@ -25,7 +25,7 @@ fn resource_of(request: &Acquire, alternative: u32) -> String {
     resource.map_or("", ResourceName::as_str).to_owned()
 }
 
-/// Whether a request is refused because its token has its share of what the request needs.
+/// Whether a request is refused because its token has used up its share of something that the request needs.
 pub fn is_over_quota(reply: &Result<Reply, ReplicaError>) -> bool {
     match reply {
         Ok(Reply::Command { result: answer, .. }) => {
@@ -76,7 +76,7 @@ pub fn released(reply: Result<Reply, ReplicaError>) -> Result<v1::ReleasePermitR
     }
 }
 
-/// The result of a command, out of a reply of any kind.
+/// Extracts the result of a command from a reply.
 pub fn outcome(reply: Result<Reply, ReplicaError>) -> Result<CommandOutcome, Failure> {
     let (answer, _) = answer(reply?)?;
     Ok((*answer)?)
@@ -99,7 +99,7 @@ fn granted(request: &Acquire, grant: &Grant, waited: Option<prost_types::Duratio
         lease: grant.lease.map(duration),
         slots: grant.slots.iter().map(slot).collect(),
         usage: grant.usage.iter().map(usage).collect(),
-        // If the client gave no request id, it was not the client that retried, but the node, with an id that it generated.
+        // If the client gave no request id, the retry was the node's, with an id that the node generated.
         replayed: grant.replayed && request.request_id.is_some(),
         waited,
     }
