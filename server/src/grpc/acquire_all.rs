@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{node::Node, router::RoutedCall, status::Failure, traces::TracedCalls};
 
-/// Has the leader decide a batch of requests. They are sent in their order, and may wait in the queue at the same time.
+/// Asks the leader to decide a batch of requests. They are sent in order, and may wait in the queue at the same time.
 pub(super) async fn acquire_all(
     node: &Arc<Node>,
     requests: Vec<v1::AcquirePermitRequest>,
@@ -96,7 +96,7 @@ fn grant(answer: &Answer) -> Option<&v1::GrantedPermit> {
     }
 }
 
-/// How soon the client must have the permit for it to be of use.
+/// How soon the permit must reach the client to be useful.
 fn usable_for(answer: &Answer) -> Option<Duration> {
     let granted = grant(answer)?;
     let spans = [granted.use_within, granted.lease].into_iter().flatten();

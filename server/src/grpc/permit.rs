@@ -182,7 +182,8 @@ impl PermitService for Permits {
     }
 }
 
-/// Has the leader decide one request. The rare paths are boxed, because each open call holds the memory of this future.
+/// Asks the leader to decide one request. The rare paths are boxed, because each open call holds the memory of this
+/// future.
 async fn acquire(node: &Node, call: Call, timeout: Duration) -> Result<v1::AcquirePermitResponse, Failure> {
     let Call::Command { command: Command::Acquire(acquire), .. } = &call else {
         return Err(Failure::mismatch(&call));
@@ -231,7 +232,7 @@ async fn renew(
     decision::renewed(reply).map_err(|failure| failure.naming(&request.permit_id))
 }
 
-/// Ends a permit. The client has `sent_before` so many times that it should.
+/// Ends a permit. `sent_before` is how often the client has already sent this release.
 pub(super) async fn release(
     node: &Node,
     request: v1::ReleasePermitRequest,
@@ -265,7 +266,7 @@ async fn invalidate(
     response.map_err(|failure| failure.naming(&request.resource))
 }
 
-/// The address at which the connection of the request begins; none if the request was made within this process.
+/// The client's address. `None` if the request was made within this process.
 fn connection<T>(request: &Request<T>) -> Option<SocketAddr> {
     OtherSide::of(request.extensions()).map(OtherSide::address)
 }
