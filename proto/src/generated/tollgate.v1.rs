@@ -4123,8 +4123,8 @@ pub mod planning_service_client {
         ///
         /// The estimate assumes that no other requests arrive, that current holders keep their slots until their leases end,
         /// and that the calls are spread evenly over subjects that nothing else uses. It is exact for up to 2,000 calls.
-        /// Larger estimates are within about 1 %, or several percent if several limits take turns as the bottleneck. Work that
-        /// spans few windows can be off by one window.
+        /// Larger estimates are within about 1 %, or several percent if several limits take turns as the bottleneck. Many keys
+        /// can add up to 0.1 % each.
         ///
         /// If the work can never finish, or takes more than 400 days, you get a normal response, not an error.
         ///
@@ -4173,8 +4173,8 @@ pub mod planning_service_server {
         ///
         /// The estimate assumes that no other requests arrive, that current holders keep their slots until their leases end,
         /// and that the calls are spread evenly over subjects that nothing else uses. It is exact for up to 2,000 calls.
-        /// Larger estimates are within about 1 %, or several percent if several limits take turns as the bottleneck. Work that
-        /// spans few windows can be off by one window.
+        /// Larger estimates are within about 1 %, or several percent if several limits take turns as the bottleneck. Many keys
+        /// can add up to 0.1 % each.
         ///
         /// If the work can never finish, or takes more than 400 days, you get a normal response, not an error.
         ///

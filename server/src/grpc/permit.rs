@@ -1,30 +1,22 @@
 //! `PermitService`: acquire, renew and release, one by one, in batches, and over streams.
 
-use std::{iter, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use prost::Message;
-use tokio::time::{Instant, timeout_at};
 use tollgate_definitions::message::Invalid;
 use tollgate_limiter::{Acquire, CallTarget, Command};
-use tollgate_proto::v1::{
-    self, acquire_permit_response, permit_service_server::PermitService, stream_answer::Answer,
-};
-use tollgate_replica::{
-    call::{Call, ReplicaError},
-    clock::Deadline,
-    replies::ReplyResult,
-};
+use tollgate_proto::v1::{self, permit_service_server::PermitService};
+use tollgate_replica::{call::Call, clock::Deadline, replies::ReplyResult};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 use tracing::info;
 
 use super::{
     acquire_all::acquire_all,
     answer::{answer, previous_attempts, queue_wait_max, timeout, timeout_waiting},
-    batch::{Batch, BatchAnswer},
     connection_wait_limit::ConnectionWaitLimit,
     convert::{
-        acquire::{self, Reader},
+        acquire::{self},
         coalesce, decision, permit,
     },
     feedback,
@@ -32,9 +24,7 @@ use super::{
     stream::{self, Answers},
     work_report,
 };
-use crate::{
-    accept::OtherSide, bearer, node::Node, router::RoutedCall, status::Failure, traces::TracedCalls,
-};
+use crate::{accept::OtherSide, bearer, node::Node, router::RoutedCall, status::Failure};
 
 /// Requests in a batch, and calls in a message of a stream.
 pub const CALLS_MAX: usize = 1_000;

@@ -5,7 +5,7 @@
 //! ask, are answered, or are gone. *Applications* are what nodes make of the log, which only a simulation can look at. All
 //! times are of one clock that is right: the simulator's, or the monotonic one of the process that records.
 
-mod standing;
+mod position;
 mod vendor_calls;
 
 use std::{
@@ -19,7 +19,7 @@ use tollgate_limiter::{
 use tollgate_replica::{call, members::NodeId};
 
 pub use self::{
-    standing::{Comparison, Ending, Held, Interregnum, NodePosition},
+    position::{Comparison, Ending, Held, Interregnum, NodePosition},
     vendor_calls::{Reading, VendorCall},
 };
 use crate::fleet::Account;

@@ -75,18 +75,18 @@ struct Entry<R, T, E, C> {
 /// A batch that has left.
 type Taken<R, T, E, C> = (Arc<[R]>, Vec<Reply<T, E, C>>);
 
-/// What came of a call.
-enum Called<T, E> {
+/// How a call ended.
+enum BatchOutcome<T, E> {
     Replied(BatchReply<T, E>),
     /// All records were withdrawn before the permit came.
     Withdrawn,
 }
 
-impl<T, E> Observe for Called<T, E> {
+impl<T, E> Observe for BatchOutcome<T, E> {
     fn observe(&self) -> Observation {
         match self {
-            Called::Replied(reply) => reply.observe(),
-            Called::Withdrawn => Observation::Unneeded,
+            BatchOutcome::Replied(reply) => reply.observe(),
+            BatchOutcome::Withdrawn => Observation::Unneeded,
         }
     }
 }
@@ -191,8 +191,8 @@ where
             let sending = (!records.is_empty()).then(|| (self.send)(permit, records.clone()));
             async move {
                 match sending {
-                    Some(sending) => sending.await.map(Called::Replied),
-                    None => Ok(Called::Withdrawn),
+                    Some(sending) => sending.await.map(BatchOutcome::Replied),
+                    None => Ok(BatchOutcome::Withdrawn),
                 }
             }
         };
@@ -308,24 +308,24 @@ impl<R, T, E, C> Intake<R, T, E, C> {
 }
 
 /// Tells each record's owner. Who does not wait any more is not told. Returns how many records failed.
-fn hand_back<T, E, C>(result: Result<Called<T, E>, CallError<C>>, replies: Vec<Reply<T, E, C>>) -> u64 {
+fn hand_back<T, E, C>(result: Result<BatchOutcome<T, E>, CallError<C>>, replies: Vec<Reply<T, E, C>>) -> u64 {
     let records = replies.len() as u64;
     match result {
-        Ok(Called::Replied(BatchReply { results, .. })) if results.len() == replies.len() => {
+        Ok(BatchOutcome::Replied(BatchReply { results, .. })) if results.len() == replies.len() => {
             let failed = results.iter().filter(|result| result.is_err()).count() as u64;
             for (reply, result) in replies.into_iter().zip(results) {
                 let _ = reply.send(result.map_err(BatchError::Record));
             }
             failed
         }
-        Ok(Called::Replied(BatchReply { results, .. })) => {
+        Ok(BatchOutcome::Replied(BatchReply { results, .. })) => {
             let (records, results) = (replies.len(), results.len());
             for reply in replies {
                 let _ = reply.send(Err(BatchError::Mismatched { records, results }));
             }
             records as u64
         }
-        Ok(Called::Withdrawn) => 0,
+        Ok(BatchOutcome::Withdrawn) => 0,
         Err(error) => {
             let error = Arc::new(error);
             for reply in replies {

@@ -14,9 +14,9 @@
 //! evenly over the work's subjects, of which nobody else makes use.
 
 mod call_group;
+mod scaling;
 mod simulation;
 mod slots;
-mod terms;
 mod wait;
 
 #[cfg(test)]
@@ -106,8 +106,8 @@ impl Limiter {
         let mut call = acquire(step, &work.consumer, Label::default());
         // Several calls are simulated as one request, which states their cost.
         call.cost = operations::cost(&state.definition, &call);
-        let limit = terms::too_small(&state.definition, &call).cloned();
-        terms::strip(&state.definition, &mut call);
+        let limit = scaling::too_small(&state.definition, &call).cloned();
+        scaling::strip(&state.definition, &mut call);
         let impossible = problem.map(|problem| Impossible { limit, problem });
         Ok(CallGroup { impossible, ..CallGroup::new(call, step.calls, step.call_duration) })
     }

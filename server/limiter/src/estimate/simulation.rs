@@ -8,8 +8,8 @@
 use super::{
     CHUNKS, HORIZON,
     call_group::{CallGroup, Impossible},
+    scaling::terms,
     slots::SlotPool,
-    terms::terms,
     wait::{Wait, greatest},
 };
 use crate::{

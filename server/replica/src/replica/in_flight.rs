@@ -89,11 +89,11 @@ impl<C> InFlight<'_, C> {
     fn commands(&self, resource: &ResourceName) -> impl Iterator<Item = (Stamp, &Command)> {
         let proposed = self.proposals.iter().map(|proposal| {
             let entry = &proposal.entry;
-            (&proposal.claims, entry.stamp, &entry.commands[..])
+            (&proposal.by_resource, entry.stamp, &entry.commands[..])
         });
-        let draft = self.draft.map(|(draft, stamp)| (&draft.claims, stamp, draft.entry.commands()));
-        proposed.chain(draft).flat_map(|(claims, stamp, commands)| {
-            let positions = claims.0.get(resource).into_iter().flatten();
+        let draft = self.draft.map(|(draft, stamp)| (&draft.by_resource, stamp, draft.entry.commands()));
+        proposed.chain(draft).flat_map(|(by_resource, stamp, commands)| {
+            let positions = by_resource.0.get(resource).into_iter().flatten();
             positions.filter_map(move |position| Some((stamp, commands.get(*position as usize)?)))
         })
     }

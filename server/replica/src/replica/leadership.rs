@@ -66,7 +66,7 @@ pub(super) struct Proposal<C> {
     /// The call of each command.
     pub calls: Vec<Option<OpenCall<C>>>,
     /// What it does to resources.
-    pub claims: CommandsByResource,
+    pub by_resource: CommandsByResource,
     /// The caller of each registration.
     pub registration_callers: Vec<Option<C>>,
 }
@@ -206,7 +206,7 @@ impl<C> Replica<C> {
 
     /// Proposes a draft as of this moment, with the registrations that wait, unless there is nothing to propose.
     pub(super) fn propose_entry(&mut self, draft: Draft<C>, moment: QueueTime, wall_at_most: WallTime) {
-        let Draft { mut entry, calls, claims, .. } = draft;
+        let Draft { mut entry, calls, by_resource, .. } = draft;
         let (rules, stamp) = (self.common_rules(), moment.stamp);
         entry.record_queue_lengths(self.queue_lengths_due(rules, stamp.cluster));
         let Some(leadership) = &mut self.leadership else { return };
@@ -223,13 +223,13 @@ impl<C> Replica<C> {
                 entry,
                 proposed_at: moment.monotonic,
                 calls,
-                claims,
+                by_resource,
                 registration_callers,
             }),
             // Too much is uncommitted: the quorum is slow, or lost.
             Err(error) => {
                 tracing::debug!("proposal dropped: {error}");
-                self.drop_proposal(entry, calls, &claims, registration_callers, moment);
+                self.drop_proposal(entry, calls, &by_resource, registration_callers, moment);
             }
         }
     }
@@ -249,12 +249,12 @@ impl<C> Replica<C> {
         &mut self,
         entry: Entry,
         calls: Vec<Option<OpenCall<C>>>,
-        claims: &CommandsByResource,
+        by_resource: &CommandsByResource,
         registration_callers: Vec<Option<C>>,
         moment: QueueTime,
     ) {
         if let Some(leadership) = &mut self.leadership {
-            claims.resources().for_each(|resource| leadership.waiters.queue.touched(resource));
+            by_resource.resources().for_each(|resource| leadership.waiters.queue.touched(resource));
         }
         let mut refused: Vec<C> = registration_callers.into_iter().flatten().collect();
         for (command, call) in entry.commands.into_iter().zip(calls) {

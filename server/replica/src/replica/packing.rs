@@ -27,7 +27,7 @@ pub(super) struct Draft<C> {
     /// The call of each command; `None` for the leader's own commands.
     pub calls: Vec<Option<OpenCall<C>>>,
     /// The commands of the entry, by resource.
-    pub claims: CommandsByResource,
+    pub by_resource: CommandsByResource,
     /// The last request that the applied state did not refuse. While an entry is packed neither the state nor the time changes, so
     /// the same request would not be refused if it came again.
     passed: Option<Arc<Acquire>>,
@@ -36,13 +36,13 @@ pub(super) struct Draft<C> {
 impl<C> Draft<C> {
     pub fn with_room(commands: usize) -> Draft<C> {
         let (entry, calls) = (EntryBuilder::with_room(commands), Vec::with_capacity(commands));
-        Draft { entry, calls, claims: CommandsByResource::default(), passed: None }
+        Draft { entry, calls, by_resource: CommandsByResource::default(), passed: None }
     }
 
     /// Adds a request: for whichever of its resources has room, or for one `alternative`.
     pub fn push_acquire(&mut self, acquire: Arc<Acquire>, alternative: Option<u32>, call: OpenCall<C>) {
         let position = self.entry.commands().len();
-        named(&acquire).for_each(|resource| self.claims.add(resource, position));
+        named(&acquire).for_each(|resource| self.by_resource.add(resource, position));
         self.calls.push(Some(call));
         self.entry.push(match alternative {
             None => Command::Acquire(acquire),

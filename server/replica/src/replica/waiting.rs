@@ -130,7 +130,7 @@ impl<C> Replica<C> {
             && waiters.has_waiters(&freed.resource)
             && limiter.has_slots(&freed.resource)
         {
-            draft.claims.add(&freed.resource, draft.entry.commands().len());
+            draft.by_resource.add(&freed.resource, draft.entry.commands().len());
             waiters.queue.freed(&freed, limiter);
         }
     }

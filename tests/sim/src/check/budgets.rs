@@ -3,7 +3,7 @@
 
 use tollgate_limiter::{Budget, Label, Limit, Resource};
 
-use super::terms::glob;
+use super::debits::glob;
 
 /// Whether one more slot for `consumer` is left, beside those whose consumers are `holders`. The error says what is not.
 pub(super) fn leave_a_slot(

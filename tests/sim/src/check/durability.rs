@@ -7,9 +7,9 @@ use tollgate_limiter::{Command, CommandOutcome, Nanos, PermitId, ResourceName};
 
 use super::{
     Verdict,
+    debits::Target,
     intervals::millionths,
     replay::{Step, order, steps},
-    terms::Target,
 };
 use crate::history::{Ending, EventKind, History, Operation};
 

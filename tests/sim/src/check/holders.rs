@@ -12,8 +12,8 @@ use tollgate_limiter::{
 
 use super::{
     Verdict,
+    debits::Target,
     intervals::{millionths, sole_definitions},
-    terms::Target,
 };
 use crate::history::{History, Operation};
 

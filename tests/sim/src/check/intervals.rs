@@ -15,7 +15,7 @@ use tollgate_limiter::{
 
 use super::{
     Verdict,
-    terms::{Settlements, Target},
+    debits::{Settlements, Target},
 };
 use crate::history::{History, Operation, Reply};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tollgate_limiter::{Acquire, Command, CommandError, CommandOutcome, PermitId, RequestId, ResourceName};
 
-use super::{Verdict, replay::steps, terms::Target};
+use super::{Verdict, debits::Target, replay::steps};
 use crate::history::{Bearer, ClientId, History, Operation, Reply};
 
 /// See the module.

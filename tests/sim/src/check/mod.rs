@@ -32,6 +32,7 @@
 pub mod agreement;
 pub mod arrivals;
 mod budgets;
+pub mod debits;
 pub mod durability;
 pub mod failures;
 pub mod figures;
@@ -52,7 +53,6 @@ pub mod revival;
 pub mod scopes;
 pub mod slots;
 pub mod starvation;
-pub mod terms;
 pub mod time;
 pub mod turns;
 pub mod vendors;

@@ -7,7 +7,7 @@ use tollgate_limiter::{
     ResourceName, Stamp,
 };
 
-use super::terms::Target;
+use super::debits::Target;
 use crate::history::History;
 
 /// A command in the log, and its answer.

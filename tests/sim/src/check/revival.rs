@@ -10,9 +10,9 @@ use tollgate_limiter::{
 
 use super::{
     Verdict,
+    debits::Target,
     intervals::sole_definitions,
     replay::{Step, steps},
-    terms::Target,
 };
 use crate::history::{History, Operation};
 

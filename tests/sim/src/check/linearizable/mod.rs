@@ -17,9 +17,9 @@ use tollgate_limiter::{
 use self::search::{Effect, Interval, Search};
 use super::{
     Verdict,
+    debits::Target,
     intervals::{millionths, sole_definitions},
     occupancy::sole_slots,
-    terms::Target,
 };
 use crate::history::{History, Operation, Reply};
 

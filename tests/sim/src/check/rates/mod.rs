@@ -25,8 +25,8 @@ use self::{
 };
 use super::{
     Verdict,
+    debits::Settlements,
     replay::{Definitions, Step, steps},
-    terms::Settlements,
 };
 use crate::history::History;
 
