@@ -5,8 +5,8 @@
 //!
 //! To stay cheap for any number of records, calls are granted in chunks (`simulation.rs`), and limits of
 //! which thousands of windows would pass are replaced by ones that are as many times longer and larger
-//! (`terms.rs`). The result is exact for work of up to [`CHUNKS`] calls and windows. Beyond that it is off by
-//! about 1 %, or by several percent where several limits delay the calls in turn (`terms.rs`). Each key rounds its
+//! (`scaling.rs`). The result is exact for work of up to [`CHUNKS`] calls and windows. Beyond that it is off by
+//! about 1 %, or by several percent where several limits delay the calls in turn (`scaling.rs`). Each key rounds its
 //! part of the work to a whole chunk or lengthened window, so many keys add up to 0.1 % each.
 //!
 //! The estimate assumes that nobody else acquires; that those who wait already request the same as the first
