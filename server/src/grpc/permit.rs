@@ -2,7 +2,6 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use futures_util::StreamExt;
 use prost::Message;
 use tollgate_definitions::message::Invalid;
 use tollgate_limiter::{Acquire, CallTarget, Command};
