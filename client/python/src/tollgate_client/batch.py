@@ -57,7 +57,7 @@ class Results(Generic[R]):
     def done(self, batch: Batch[R], results: Sequence[Any]) -> None:
         """The vendor has answered to a batch."""
         if len(results) != len(batch.records):
-            problem = f"`send` gave {len(results)} results for {len(batch.records)} records: return one result for each record, in their order"
+            problem = f"`send` gave {len(results)} results for {len(batch.records)} records: return one for each record"
             results = [TollgateError(problem)] * len(batch.records)
         self.results[batch.first : batch.first + len(batch.records)] = results
         failed = sum(isinstance(result, BaseException) for result in results)
