@@ -1,25 +1,25 @@
-//! The rules by which commands are applied.
+//! The log version, which decides how commands are applied. The command line and the docs call its values "rules".
 //!
-//! Nodes of two versions apply the same log while a cluster is upgraded, and a node applies old entries anew after each
-//! start. Both must come to the answers that clients were given. So each entry of the log names the rules by which it is
-//! applied, and whatever [`Limiter::apply`](crate::Limiter::apply) decides differently than an earlier version asks
-//! [`Limiter::rules`](crate::Limiter::rules) which of the two holds. A change has a constant here: search for its name to
-//! find all that depends on it, and to delete the old way when no supported version writes it any more.
+//! During an upgrade, nodes of two releases apply the same log, and a node replays old entries after each start. Both must
+//! reproduce the answers that clients received. So each log entry names its [`LogVersion`]. Wherever
+//! [`Limiter::apply`](crate::Limiter::apply) behaves differently from an earlier release, it checks
+//! [`Limiter::rules`](crate::Limiter::rules) to choose the behaviour. Each such change has a constant here. Search for its
+//! name to find the code that depends on it, and delete the old behaviour once no supported release writes it.
 
 use std::fmt;
 
 use minicbor::{Decode, Encode};
 
-/// A number that rises with each released version that applies commands differently, or knows new ones.
+/// A number that increases with each release that applies commands differently or adds new ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct LogVersion(#[n(0)] pub u32);
 
 impl LogVersion {
-    /// Those of version 0.1.0, and of every entry that names no others.
+    /// The log version of release 0.1.0, and of every entry that names none.
     pub const FIRST: LogVersion = LogVersion(1);
 
-    /// The highest that this build knows.
+    /// The highest log version that this build supports.
     pub const LATEST: LogVersion = LogVersion(3);
 
     /// The addresses of a member can be changed.
@@ -28,23 +28,23 @@ impl LogVersion {
     /// Fixed windows can follow the months and weeks of the calendar.
     pub const WINDOWS_FOLLOW_MONTHS: LogVersion = LogVersion(2);
 
-    /// Resources say which operations they know.
+    /// Resources declare their known operations.
     pub const OPERATIONS_ARE_KNOWN: LogVersion = LogVersion(2);
 
-    /// The replicated state has which rules each member knows.
+    /// The replicated state records the log version that each member supports.
     pub const OF_MEMBERS_ARE_RECORDED: LogVersion = LogVersion(2);
 
-    /// A window that opens with a request stays open until the vendor's is over even if that call never arrived.
+    /// A window that opens with a request stays open until the vendor's window ends, even if that call never arrived.
     pub const CALLS_MAY_NOT_ARRIVE: LogVersion = LogVersion(2);
 
-    /// What was granted under a longer dispatch tolerance still counts by that one.
+    /// A permit granted under a longer dispatch tolerance still counts with that tolerance.
     pub const OLD_TOLERANCE_COUNTS: LogVersion = LogVersion(2);
 
-    /// What a vendor has left is compared with what was left here when the call was granted, and is believed whole once a
-    /// second call confirms it.
+    /// The limiter compares the vendor's remaining quota with its own at the time of the grant. It accepts the vendor's
+    /// figure in full once a second call confirms it.
     pub const REMAINING_IS_OF_THE_CALL: LogVersion = LogVersion(2);
 
-    /// A refusal halves the true rate of a load that is younger than ten seconds.
+    /// A refusal halves the true rate of a load that started less than ten seconds ago.
     pub const YOUNG_LOADS_ARE_MEASURED: LogVersion = LogVersion(2);
 
     /// A call that was never sent counts neither for the rate that a refusal halves nor for the pace.
@@ -53,25 +53,25 @@ impl LogVersion {
     /// A resource with keys remembers for a while which key a released permit had.
     pub const RELEASED_KEYS_ARE_REMEMBERED: LogVersion = LogVersion(2);
 
-    /// Results are kept for up to 30 days, not 7.
+    /// The cluster keeps results for up to 30 days, not 7.
     pub const RESULTS_LAST_A_MONTH: LogVersion = LogVersion(2);
 
-    /// The cluster has tokens.
+    /// The cluster supports tokens.
     pub const TOKENS: LogVersion = LogVersion(2);
 
-    /// The replicated state has the history of calls, and entries tell how many requests wait.
+    /// The replicated state includes the call history, and entries record how many requests wait.
     pub const HISTORY: LogVersion = LogVersion(2);
 
     /// Windows count a call for a period from its end if it was fast, or if programs are late.
     pub const CALLS_COUNT_FROM_THEIR_END: LogVersion = LogVersion(3);
 
-    /// A refusal makes only those calls wait that it concerns.
+    /// A refusal delays only the calls that it concerns.
     pub const REFUSALS_HAVE_A_SCOPE: LogVersion = LogVersion(3);
 
     /// Token buckets count their calls wherever they may arrive, and all rate limits bound how late that is.
     pub const BUCKETS_EXPECT_LATE_CALLS: LogVersion = LogVersion(3);
 
-    /// A limit that is renamed keeps its state.
+    /// A renamed limit keeps its state.
     pub const RENAMED_LIMITS_KEEP_THEIR_STATE: LogVersion = LogVersion(3);
 
     pub(crate) fn are_first(&self) -> bool {
