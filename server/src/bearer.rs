@@ -21,7 +21,7 @@ task_local! {
     static BEARER: Arc<Bearer>;
 }
 
-/// Who has shown a token.
+/// A caller that has presented a token.
 #[derive(Clone, Debug)]
 pub struct Bearer {
     /// The token's id.

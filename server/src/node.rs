@@ -43,8 +43,8 @@ pub struct Node {
     pub traces: Traces,
     /// Vendors for which there is no preset.
     pub unknown_vendors: UnknownVendors,
-    /// Who has it looks up the resource that a misspelt name was meant for. Of a fleet that calls a resource that was deleted, so only
-    /// one call in many costs more than its refusal.
+    /// The request that holds this semaphore looks up which resource a misspelt name meant. So if a fleet calls a deleted resource,
+    /// only one call in many costs more than its refusal.
     pub nearest_name: Arc<Semaphore>,
     /// Cancelled when the node begins to shut down: then it is not ready any more, and long streams end.
     pub stopping: CancellationToken,

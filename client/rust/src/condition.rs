@@ -22,7 +22,7 @@ pub struct CircuitStatus {
     pub calls: u64,
     /// Those of them that failed.
     pub failures: u64,
-    /// Half-open: probes of which nothing is told yet.
+    /// Half-open: probes whose outcome has not been reported yet.
     pub probes_out: u32,
     /// Half-open: probes that succeeded.
     pub probes_succeeded: u32,

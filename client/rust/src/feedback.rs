@@ -90,7 +90,7 @@ impl Report {
         self
     }
 
-    /// Who called: the workflow or service.
+    /// The workflow or service that made the call.
     pub fn consumer(mut self, consumer: impl Into<String>) -> Report {
         self.request.consumer = consumer.into();
         self
@@ -102,7 +102,7 @@ impl Report {
         self
     }
 
-    /// Who called, and what for, as the permit was asked for that this resource has granted.
+    /// Copies the caller and the purpose from the permit request that this resource granted.
     pub(crate) fn asked_for_by(self, request: &v1::AcquirePermitRequest) -> Report {
         let other = request.alternatives.iter().find(|other| other.resource == self.request.resource);
         let operation = other.map_or(&request.operation, |other| &other.operation);

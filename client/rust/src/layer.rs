@@ -71,7 +71,7 @@ impl<Request: Clone> Repeatable for Request {
 
 /// What there is to know of responses.
 struct Reader<Response> {
-    /// What came of a call.
+    /// Reads the outcome of a call.
     read: Read<Response>,
     /// As [`Observe::hold`].
     hold: Hold<Response>,

@@ -26,8 +26,8 @@ use crate::{
 
 /// A middleware of `reqwest-middleware` that makes each request a [call](crate::Limiter::call): with a permit, reported, and tried
 /// again where that makes sense. A request whose body is a stream is tried once. The start of an error's body is read to find the
-/// vendor's code in it ([of other answers too](PermitMiddleware::read_bodies_of), if you say so); whoever gets the response reads it
-/// from the beginning all the same.
+/// vendor's code in it ([of other answers too](PermitMiddleware::read_bodies_of), if you say so). You can still read the body from
+/// the beginning.
 ///
 /// ```
 /// use reqwest_middleware::ClientBuilder;
@@ -59,7 +59,8 @@ impl PermitMiddleware {
     }
 
     /// Reads the start of the body, up to 8 KiB, of answers with these statuses as well, for vendors that refuse calls with what looks
-    /// like a success: Shopify says 200, and `THROTTLED` in the body. Whoever gets such a response waits until its start is there.
+    /// like a success: Shopify says 200, and `THROTTLED` in the body. You get such a response only once the start of its body has
+    /// arrived.
     ///
     /// ```
     /// # use tollgate_client::{CallRules, Client, Limiter, PermitMiddleware};
@@ -86,7 +87,7 @@ impl PermitMiddleware {
             match response.chunk().await {
                 Ok(Some(chunk)) => start.extend_from_slice(&chunk),
                 Ok(None) => end = Some(None),
-                // What the vendor said until then counts all the same. Whoever reads the body meets with the error.
+                // The vendor's answer so far still counts. The caller gets the error when it reads the body.
                 Err(error) => end = Some(Some(error)),
             }
         }
@@ -95,7 +96,7 @@ impl PermitMiddleware {
     }
 }
 
-/// A response, and what the cluster is told of it.
+/// A response, and what the client reports about it to the cluster.
 struct Examined {
     answer: Answer,
     response: Response,
@@ -216,8 +217,8 @@ impl http_body::Body for Rejoined {
     }
 }
 
-/// The status and the headers. The body has to be read by whoever wants its code known: [`Answer::body`]. Until it has ended, it holds the
-/// slots of its call. The client reads 256 KiB ahead, so a small response frees them before you read it.
+/// The status and the headers. To report the error code in the body, read the body yourself and pass it to [`Answer::body`]. Until it has
+/// ended, it holds the slots of its call. The client reads 256 KiB ahead, so a small response frees them before you read it.
 impl Observe for Response {
     fn observe(&self) -> Observation {
         Observation::Answered(Answer::of(self.status(), self.headers()))

@@ -1,4 +1,4 @@
-//! Telling the cluster what became of work, for its monitoring.
+//! Reports work outcomes to the cluster, for monitoring.
 
 use std::time::Duration;
 
@@ -16,9 +16,8 @@ const SUMMED_FOR: Duration = Duration::from_secs(5);
 /// How long the cluster has to take a report. Then it is lost.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Tells the cluster what became of work that this resource was called for; await it. The cluster's metrics count it, and alerts are made of
-/// those. [`Pipeline`](crate::Pipeline) and [`Batcher`](crate::Batcher) do this by themselves: it is for programs with queues and batches of
-/// their own.
+/// A report to the cluster on the outcome of work that used this resource. Await it to send it. The cluster counts it in the metrics that
+/// alerts use. [`Pipeline`](crate::Pipeline) and [`Batcher`](crate::Batcher) report automatically: use this for your own queues and batches.
 ///
 /// ```no_run
 /// # use tollgate_client::{Client, Error};
@@ -37,7 +36,7 @@ pub struct WorkReport {
 }
 
 impl Client {
-    /// Tells what became of work since the last report.
+    /// Reports the outcome of work since the last report.
     pub fn report_work(&self, resource: impl Into<String>) -> WorkReport {
         let request = ReportWorkRequest { resource: resource.into(), ..Default::default() };
         WorkReport::new(self, request)
@@ -90,7 +89,8 @@ impl IntoFuture for WorkReport {
     }
 }
 
-/// Reports to the cluster what became of the work of pipelines and batches. Work neither waits for that nor fails with it.
+/// Reports the outcomes of pipelines and batches to the cluster. The work does not wait for the report, and does not fail if the
+/// report fails.
 pub(crate) fn report_in_background(client: &Client, work: ReportWorkRequest) {
     if client.background().unreported_work().add(work) {
         client.in_background(report_all(client.clone()));

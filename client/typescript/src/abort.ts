@@ -3,7 +3,7 @@
 /** The longest time that a timer can be set to. */
 const TIMER_MAX = 2 ** 31 - 1;
 
-/** Who waits for a signal. One listener calls them all: Node warns of a leak when a signal has more than ten. */
+/** The callbacks that wait for a signal. One listener calls them all: Node warns of a leak when a signal has more than ten. */
 const waiting = new WeakMap<AbortSignal, Set<() => void>>();
 
 /** Calls back when a signal is aborted. Call the returned function at the end: a signal that lives long must not gather callbacks. */

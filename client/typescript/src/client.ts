@@ -41,7 +41,7 @@ const STOPPED = "the client was closed during this call, which the vendor may ha
 export interface ClientOptions {
   /** Some of its nodes, each `host:port` or `https://host:port`. Default: `TOLLGATE_NODES`, divided by commas; else those of `tollgate dev`. */
   nodes?: string | string[];
-  /** Who asks. Default: `TOLLGATE_TOKEN`, or what is in the file that `TOLLGATE_TOKEN_FILE` names. */
+  /** The access token. Default: `TOLLGATE_TOKEN`, or the content of the file that `TOLLGATE_TOKEN_FILE` names. */
   token?: string;
   /** How long a request to the cluster may take with all its tries, besides what it may wait for its turn. Default 10,000 milliseconds. */
   deadline?: number;

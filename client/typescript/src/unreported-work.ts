@@ -10,7 +10,7 @@ const SUMMED_FOR = 5_000;
 /** How long the cluster has to take a report. Then it is lost. */
 const DEADLINE = 5_000;
 
-/** What became of work since it was last told. */
+/** The outcome of work since the last report. */
 export interface WorkReport {
   /** Tasks that failed for good: nobody tries them again unless a person sees to it. */
   deadLetters?: number;

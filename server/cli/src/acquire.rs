@@ -84,11 +84,11 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
     }
     match decision {
         Ok(permit) if args.command.is_empty() => {
-            // Who names the request may be after the permit that it had before.
+            // A user who names the request may want the permit that it got before.
             let permit = if args.request_id.is_none() { run::usable(permit).await? } else { permit };
             let granted = messages::granted(&permit);
             output.print(|| granted_text(&granted), || json::granted(&granted))?;
-            // The permit outlives this process: whoever uses the printed id renews and releases it.
+            // The permit outlives this process: the user renews and releases it by the printed id.
             permit.detach();
             Ok(ExitCode::SUCCESS)
         }

@@ -1,4 +1,4 @@
-//! `tollgate report`: what became of work, for the metrics.
+//! `tollgate report`: reports work outcomes, for the metrics.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! What the client warns of, such as nodes that do not answer, for whoever waits for a command.
+//! Shows the client's warnings, such as nodes that do not answer, to the user who waits for a command.
 
 use std::io::{self, IsTerminal};
 

@@ -31,7 +31,7 @@ Targets:
 
 fn main() {
     divan::main();
-    // Whoever only tests that it runs has no figures to compare.
+    // A run that only tests the benchmark has no figures to compare.
     if std::env::args().any(|argument| argument == "--bench") {
         println!("{TARGETS}");
     }
@@ -82,8 +82,8 @@ fn lead(bencher: Bencher, (resources, with_ids): (usize, bool)) {
     });
 }
 
-/// Each of 20,000 resources once, right after a copy of the state was made for a snapshot: what both share is copied by
-/// whoever changes it first. The second is without a copy.
+/// Each of 20,000 resources once, right after a copy of the state was made for a snapshot: the first write to shared data copies
+/// it. The second is without a copy.
 #[divan::bench(args = [true, false], sample_count = 5, sample_size = 1)]
 fn acquire_after_a_copy(bencher: Bencher, is_copied: bool) {
     let account = Account::new(SHARED, &account::one_limit(), REMEMBERED);

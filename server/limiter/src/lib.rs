@@ -1,9 +1,9 @@
 //! Tollgate's limiter: a pure, deterministic state machine over resources, limits, permits and leases.
 //!
-//! The limiter is a function of its inputs. It knows no I/O, no clock, no randomness, no async and no locks: time is
-//! the [`Stamp`] of the log entry that is applied, and [`Limiter::apply`] gives every node the same outcomes, the same
-//! state and the same digest, in log order. The Raft replica around it decides *when* a command is applied and who is
-//! told; what a command does is decided here alone.
+//! The limiter is a function of its inputs. It knows no I/O, no clock, no randomness, no async and no locks: time is the
+//! [`Stamp`] of the log entry that is applied, and [`Limiter::apply`] gives every node the same outcomes, the same state and the
+//! same digest, in log order. The Raft replica around it decides *when* a command is applied and which caller gets the reply;
+//! what a command does is decided here alone.
 //!
 //! Read in this order:
 //!

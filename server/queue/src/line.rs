@@ -1,5 +1,5 @@
-//! One line: who stands in it, and who of them is next. The order is priority, then fair shares between
-//! consumers, then arrival; and every fourth permit goes to the oldest that has aged.
+//! One line: its waiting requests, and which of them is next. The order is priority, then fair shares between consumers, then
+//! arrival; and every fourth permit goes to the oldest that has aged.
 
 #[cfg(test)]
 mod consistency;

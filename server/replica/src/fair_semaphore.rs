@@ -1,7 +1,7 @@
 //! Places that the bearers of different tokens share, such as those in the leader's queue of calls.
 //!
 //! A caller takes a further place only while it has fewer than are free. So one alone can have half of them, each of two a third, and
-//! whoever comes next finds room, however many calls the others make (Choudhury and Hahne, "Dynamic Queue Length Thresholds for
+//! the next caller finds room, however many calls the others make (Choudhury and Hahne, "Dynamic Queue Length Thresholds for
 //! Shared-Memory Packet Switches", 1998).
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -48,8 +48,8 @@ impl FairSemaphore {
         Some(FairPlace { places: self.clone(), token })
     }
 
-    /// Takes one for each of these calls, which are named by the tokens of who makes them. Who cannot have one for each of theirs has
-    /// none: a batch of which a part is refused costs as much as one that is granted.
+    /// Takes one place for each of these calls, which are identified by their callers' tokens. A caller that cannot get a place for
+    /// each of its calls gets none: a batch of which a part is refused costs as much as one that is granted.
     pub fn take_all(
         self: &Arc<FairSemaphore>,
         calls: impl Iterator<Item = TokenId>,

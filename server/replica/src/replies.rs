@@ -31,7 +31,7 @@ pub type ReplyResult = Result<Reply, ReplicaError>;
 /// Replies for which the buffer reserves room at once, at most.
 const RESERVED_MAX: usize = 128;
 
-/// Who replies to the calls. It is notified when a caller stops waiting.
+/// The component that replies to the calls. It is notified when a caller stops waiting.
 pub trait Respondent: Send + Sync {
     /// The caller does not wait for the reply to this call any more.
     fn cancel(&self, number: CallNumber);

@@ -1,4 +1,4 @@
-//! Who holds a connection: the bearer of the token that was shown on it first.
+//! The holder of a connection: the bearer of the first token that was sent on it.
 //!
 //! Anybody can open connections, and who calls is known only later. Then a bearer who holds as many as are left is refused, and the
 //! connection closed, so that others find one ([`FairSemaphore`]). Callers without a token are bounded by their address alone.

@@ -16,8 +16,8 @@ use tollgate_replica::{
 
 use crate::router::Router;
 
-/// Before each question to the leader: whoever comes meanwhile shares it, and a flood of wrong tokens costs the leader fifty questions a
-/// second.
+/// The pause before each question to the leader. Requests that arrive meanwhile share the question, and a flood of wrong tokens costs
+/// the leader fifty questions a second.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// How long all of it may take.
@@ -32,7 +32,7 @@ pub struct CatchUp {
     places: Semaphore,
     /// Questions that were begun.
     begun: AtomicU64,
-    /// The number of the last one that was answered. Who holds the lock asks.
+    /// The number of the last one that was answered. The task that holds the lock asks the leader.
     answered: Mutex<u64>,
 }
 

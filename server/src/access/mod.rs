@@ -1,4 +1,4 @@
-//! Who calls, by the token or the certificate that a request shows.
+//! Identifies the caller by the token or the certificate of a request.
 //!
 //! This is found out at one place, before anything of a request is read ([`Access::identify`]). Whatever the node then calls for the
 //! request is called in the name of its bearer, without a service having to think of it ([`crate::bearer`]), and the leader decides what
@@ -30,7 +30,7 @@ const SECRET_BYTES_MIN: usize = 32;
 /// What is configured.
 #[derive(Clone, Debug, Default)]
 pub struct AccessRules {
-    /// Whoever shows no token is refused.
+    /// Whether the node refuses requests without a token.
     pub required: bool,
     /// The secret by which the first administrator is known.
     pub administrator: Option<SecretHash>,
@@ -52,7 +52,7 @@ impl AccessRules {
     }
 }
 
-/// Who makes a request.
+/// The identity behind a request.
 #[derive(Clone, Debug)]
 pub enum Principal {
     /// Somebody who may do everything: the configured administrator, or anybody where no token is required.
@@ -106,7 +106,7 @@ impl Access {
         self.rules.required
     }
 
-    /// Who sends a request with these headers on this connection; `None` if that is not known, yet.
+    /// Identifies the sender of a request with these headers on this connection; `None` if the sender is not known yet.
     pub fn recognize(&self, headers: &HeaderMap, other_side: Option<&OtherSide>) -> Option<Principal> {
         if self.knows_nobody() {
             return Some(Principal::Unrestricted);

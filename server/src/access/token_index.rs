@@ -54,7 +54,7 @@ impl TokenIndex {
         names.iter().find_map(|name| self.by_certificate.get(name)).cloned().map(Principal::Bearer)
     }
 
-    /// Who sends this header.
+    /// Identifies the sender of this header.
     pub fn by_secret(&mut self, header: &[u8], administrator: Option<&SecretHash>) -> Option<Principal> {
         let tag = (self.keys[0].hash_one(header), self.keys[1].hash_one(header));
         if let Some(caller) = self.remembered.get(&tag) {

@@ -1,4 +1,4 @@
-//! `TokenService`: who may do what.
+//! `TokenService`: manages tokens and their permissions.
 
 use std::time::Duration;
 

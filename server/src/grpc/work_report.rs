@@ -1,4 +1,4 @@
-//! What became of work, as clients report it: counted by this node, or by the leader if it is about a resource that this node does not know yet.
+//! Work outcomes that clients report. This node counts them, or the leader does if this node does not know the resource yet.
 
 use std::time::Duration;
 

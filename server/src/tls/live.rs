@@ -24,7 +24,7 @@ use crate::port_labels::PortLabels;
 /// How often the files are read. They are small, and their times say less than their contents.
 const READ_EVERY: Duration = Duration::from_secs(5);
 
-/// A certificate that ends sooner than this is told in the log, once a day.
+/// The node logs a warning once a day for a certificate that expires sooner than this.
 const WARNED_BEFORE_DAYS: i64 = 30;
 
 const DAY_NS: i64 = 86_400_000_000_000;

@@ -38,7 +38,7 @@ impl TlsError {
     }
 }
 
-/// Who may connect to a port.
+/// The callers that may connect to a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Callers {
     /// Clients, as the settings of the port say.

@@ -53,7 +53,8 @@ pub async fn export(
     }
 }
 
-/// Waits until there are enough, or the first has waited for long enough. Whoever sends a span need not wake this thread meanwhile.
+/// Waits until there are enough, or the first has waited for long enough. Threads that send spans need not wake this thread
+/// meanwhile.
 async fn gather(spans: &mut Receiver<Span>, gathered: &mut Vec<Span>) {
     let end = time::Instant::now() + GATHERED_FOR;
     while spans.len() < SPANS_MAX && time::Instant::now() < end && !spans.is_closed() {

@@ -1,4 +1,4 @@
-//! How a collector is told what spans say: the messages of `opentelemetry/proto/collector/trace/v1`, by the numbers of their fields.
+//! The encoding of spans for a collector: the messages of `opentelemetry/proto/collector/trace/v1`, by the numbers of their fields.
 
 use tollgate_replica::members::NodeId;
 
@@ -13,7 +13,7 @@ const FAILED: u64 = 2;
 /// What most spans take.
 const SPAN_BYTES: usize = 256;
 
-/// Who does the work of a span for whom.
+/// The role of the span's process in the call.
 #[derive(Clone, Copy)]
 enum Kind {
     /// A part of this process for another one.
@@ -24,7 +24,7 @@ enum Kind {
     Client = 3,
 }
 
-/// Who the spans are of.
+/// The process that the spans belong to.
 #[derive(Clone, Debug)]
 pub struct Process {
     /// Such as `tollgate/1`.

@@ -1,4 +1,4 @@
-//! What a span says. How a collector is told is decided when it is sent ([`super::otlp`]), on another thread.
+//! The content of a span. Another thread encodes it for the collector when it is sent ([`super::otlp`]).
 
 use tollgate_limiter::{Nanos, WallTime};
 use tollgate_replica::clock;
@@ -29,7 +29,7 @@ pub enum Work {
     Permit {
         /// What it is for.
         resource: String,
-        /// Who asks.
+        /// The consumer that makes the request.
         consumer: String,
         /// The answer; none if there was an error.
         decision: Option<Decision>,
@@ -45,7 +45,7 @@ pub enum Work {
     },
 }
 
-/// What became of a request for a permit.
+/// The outcome of a permit request.
 #[derive(Clone, Debug)]
 pub enum Decision {
     /// It was granted.

@@ -22,7 +22,8 @@ pub fn open_max(operations_per_call: usize) -> usize {
     OPEN_MAX.min(OPEN_OPERATIONS_MAX / operations_per_call.max(1))
 }
 
-/// The moments at which operations are due, from now until `end`, `rate` in a second. Each is told when it has come.
+/// The moments at which operations are due, from now until `end`, `rate` in a second. The stream yields each moment when it
+/// arrives.
 pub fn due(rate: f64, end: Instant) -> impl Stream<Item = Instant> {
     let (sender, receiver) = mpsc::unbounded_channel();
     let began = Instant::now();

@@ -98,7 +98,7 @@ pub enum Pace {
         /// How many, over all connections.
         in_flight: usize,
     },
-    /// So many start in a second, whatever became of those before. Those of a batch start together.
+    /// This many operations start each second, regardless of the outcome of earlier ones. Those of a batch start together.
     Open {
         /// Operations per second.
         rate: f64,

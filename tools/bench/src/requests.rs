@@ -5,7 +5,7 @@ use tollgate_proto::v1::AcquirePermitRequest;
 
 use crate::plan::Plan;
 
-/// Who asks, in every request: resources that tell consumers apart show it.
+/// The consumer of every request: resources that tell consumers apart show it.
 const CONSUMER: &str = "bench";
 
 /// Makes requests for permits.

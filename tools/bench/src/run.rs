@@ -89,7 +89,7 @@ async fn measure(
     }
     let rounds = load(&plan, &requests, &sides).await?;
     let after = client.cluster().get().await?;
-    // Whoever lost the lead and won it back has another term.
+    // A node that lost leadership and won it back has a different term.
     let leader_changed = (after.leader_id, after.term) != (cluster.leader_id, cluster.term);
     Ok(report(plan, rounds, leader_changed))
 }
@@ -146,7 +146,7 @@ fn unexpected(problem: String) -> Error {
     Error::Unexpected(problem)
 }
 
-/// What came of one side, slice by slice.
+/// The results of one side, slice by slice.
 struct Loaded<'a> {
     side: &'a Side,
     rates: Vec<f64>,

@@ -1,4 +1,4 @@
-//! What came of a load: how many, how long, and what went wrong.
+//! The results of a load: counts, durations and errors.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,7 +11,7 @@ const LATENCY_MAX: Duration = Duration::from_secs(120);
 /// Digits of a latency that are kept.
 const DIGITS: u8 = 3;
 
-/// What came of operations.
+/// The results of operations.
 #[derive(Clone, Debug)]
 pub struct Tally {
     /// In nanoseconds, of operations that came out as they should.
@@ -24,7 +24,7 @@ pub struct Tally {
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What came of one operation, or of several that were answered together.
+/// The outcome of one operation, or of several that were answered together.
 pub struct Outcome {
     /// When the answer came.
     pub answered: Instant,

@@ -31,7 +31,7 @@ const RESOURCE: &str = "vendor/demo";
 /// Between two looks at what goes on.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Runs the fleet on a cluster that nobody else uses. `watch` is told several times a second how it goes.
+/// Runs the fleet on a cluster that nobody else uses. Reports progress to `watch` several times a second.
 ///
 /// # Errors
 /// Whatever keeps the fleet from its work.

@@ -1,4 +1,4 @@
-//! A vendor, how fast its clock runs, what is asked of it, and what Tollgate is told about it.
+//! A vendor, how fast its clock runs, what is asked of it, and how Tollgate is configured for it.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -89,9 +89,9 @@ impl Scene {
         in_window / self.window().as_secs_f64()
     }
 
-    /// What Tollgate is told: the limits that the vendor documents, as far as a run can come near them. Beside a window stands a
-    /// pace. The window alone keeps below the vendor's limit, but a fleet that waits for it moves in bursts, a window apart, and
-    /// whoever comes between two bursts waits for the next, whatever its priority.
+    /// Tollgate's configuration: the limits that the vendor documents, as far as a run can come near them. Beside a window stands
+    /// a pace. The window alone keeps below the vendor's limit, but a fleet that waits for it moves in bursts, a window apart,
+    /// and a request that arrives between two bursts waits for the next, whatever its priority.
     pub fn resource(self, name: &str) -> Resource {
         let window = self.window();
         let tolerance = (window * 15 / 1_000).max(DISPATCH_MIN);

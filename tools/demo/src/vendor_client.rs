@@ -25,14 +25,14 @@ pub struct VendorClient {
     scene: Scene,
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// What it means.
     pub outcome: Outcome,
     /// How long the vendor wants to be left alone.
     pub retry_after: Option<Duration>,
-    /// What the cluster is told.
+    /// What the worker reports to the cluster.
     observation: Observation,
 }
 

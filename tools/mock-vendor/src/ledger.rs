@@ -30,11 +30,11 @@ pub struct Call {
     pub late: Duration,
     /// What it weighs.
     pub cost: u64,
-    /// What became of it.
+    /// The outcome of the call.
     pub answer: Verdict,
 }
 
-/// What became of a call.
+/// The outcome of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It was let in.
@@ -118,8 +118,8 @@ impl Ledger {
     }
 
     /// The longest part of a span that consists of whole windows, each opened by the first call that was let in after the one
-    /// before: whoever calls in bursts, a window each, is not measured by where in a burst the measurement began or ended. None:
-    /// there was no whole window.
+    /// before: for a client that calls in bursts, a window each, the result does not depend on where in a burst the measurement
+    /// began or ended. None: there was no whole window.
     pub fn whole_windows(&self, window: Duration, span: &Range<Duration>) -> Option<Range<Duration>> {
         let mut accepted = self.accepted().map(|call| call.at).filter(|at| span.contains(at));
         let first = accepted.next()?;
@@ -127,7 +127,7 @@ impl Ledger {
         (first < last).then_some(first..last)
     }
 
-    /// The most calls, whatever became of them, that arrived in any interval of this length.
+    /// The most calls, whatever their outcome, that arrived in any interval of this length.
     pub fn most_in_any(&self, length: Duration) -> usize {
         let mut first = 0;
         let mut most = 0;

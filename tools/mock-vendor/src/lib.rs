@@ -24,8 +24,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Calls look as they do for the vendor; what decides is told with each profile. DELETE is answered with 204. Four headers are for callers in tests:
-//! [`TAKES_HEADER`] says how long the call is to take, [`STREAMS_HEADER`] that its answer begins at once, [`LABEL_HEADER`] is a word by
+//! Calls look as they do for the vendor; each profile documents what decides the answer. DELETE is answered with 204. Four headers are for callers
+//! in tests: [`TAKES_HEADER`] says how long the call is to take, [`STREAMS_HEADER`] that its answer begins at once, [`LABEL_HEADER`] is a word by
 //! which the ledger knows it again, and [`BEFORE_HEADER`] tells the ledger before when the caller means it to arrive.
 
 mod account;

@@ -72,9 +72,9 @@ class BaseClient:
         batch_records_done: int = 0,
         batch_records_failed: int = 0,
     ) -> None:
-        """Tells the cluster what became of work, so that there can be alerts: tasks that failed for good, and records that were
-        sent many with one call. Pipelines and batches do it by themselves: it is for queues of your own. It returns at once,
-        and the cluster is told in the background; only in a forked process, which may end at any moment, it waits for that."""
+        """Reports work outcomes to the cluster, for alerts: tasks that failed permanently, and records that were sent in
+        batches. Pipelines and batches report automatically: use this for your own queues. It returns at once and reports in
+        the background, except in a forked process: that may end at any moment, so there it waits for the report."""
         counts = {
             "dead_letters": dead_letters,
             "batch_records_done": batch_records_done,

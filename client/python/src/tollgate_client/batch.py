@@ -25,7 +25,7 @@ class Batch(Generic[R]):
 
 
 class Batches(Pipeline[Batch[R]]):
-    """Sends batches, whose records are told one by one."""
+    """Sends batches, and reports their records one by one."""
 
     _tells_dead_letters = False
 
@@ -37,7 +37,7 @@ class AsyncBatches(AsyncPipeline[Batch[R]]):
 
 
 class Results(Generic[R]):
-    """What became of each record, in their order: what the vendor gave for it, or why it failed."""
+    """The outcome of each record, in input order: what the vendor returned for it, or why it failed."""
 
     def __init__(self, client: BaseClient, resource: str, size: int) -> None:
         checks.count("size", size, 1)

@@ -156,7 +156,7 @@ class Client(BaseClient):
         patience: Seconds = PATIENCE,
         **options: Unpack[PermitOptions],
     ) -> list[Any]:
-        """Sends records `size` at a time, with a permit for each batch. Returns what became of each record, in their order.
+        """Sends records `size` at a time, with a permit for each batch. Returns the outcome of each record, in input order.
 
         `send` returns one result for each of the records that it is given: an exception for one that the vendor refused. Of
         a batch that failed as a whole, each record has the error.

@@ -1,4 +1,4 @@
-"""What came of a call, as far as it matters for limits and for whether to try again."""
+"""The outcome of a call, as far as it affects limits and retries."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Ended(enum.Enum):
     FAILED = enum.auto()
     """Something else than the vendor failed, such as this program in reading the answer."""
     GIVEN_UP = enum.auto()
-    """Whoever made the call was stopped in the middle: the vendor may still be at work on it."""
+    """The caller was stopped during the call: the vendor may still be working on it."""
 
 
 _OUTCOMES = {
@@ -46,7 +46,7 @@ _OUTCOMES = {
 
 @dataclass(frozen=True)
 class Observation:
-    """What came of one call to a vendor."""
+    """The outcome of one call to a vendor."""
 
     ended: Ended
     answer: Answer | None = None

@@ -52,7 +52,7 @@ class PermitOptions(TypedDict, total=False):
     operation: str
     """What is about to be done, such as `search`: it selects the limits that apply."""
     consumer: str
-    """Who asks: the workflow or service, such as `crm-sync`."""
+    """The workflow or service that makes the request, such as `crm-sync`."""
     subject: str
     """On whose behalf: an end user or a mailbox."""
     key: str

@@ -59,7 +59,7 @@ pub(crate) async fn ask_or_give_back(acquire: Acquire) -> Result<Permit, Error> 
     asked
 }
 
-/// The same of a request that another may answer for. It begins at once, so that whoever waits holds little memory.
+/// The same of a request that another may answer for. It begins at once, so that a waiting caller holds little memory.
 pub(crate) fn ask_coalesced(
     acquire: Acquire,
     way: impl Decide,
@@ -136,7 +136,7 @@ async fn keep_offering(offer: &Offer, mut acquire: Acquire, way: impl Decide) {
         }
         let id = match acquire.keep.own_id {
             true => Uuid::new_v4().to_string(),
-            // Whoever repeats a request that has a name comes to the same one, in all languages.
+            // Callers that repeat a named request derive the same id, in all languages.
             false => format!("{}+{}", first_id.chars().take(120).collect::<String>(), late + unclaimed),
         };
         acquire = acquire.in_its_place(since, id);

@@ -1,4 +1,4 @@
-//! What becomes of a request.
+//! The outcome of a request.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     permit::{Permit, kept_result::OUTCOME_UNKNOWN},
 };
 
-/// What becomes of a request whose call others may make.
+/// The outcome of a request whose call others may make.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "programs take the permit out as it is")]
 #[must_use = "dropping a permit lets the next one make the call"]

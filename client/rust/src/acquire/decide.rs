@@ -46,7 +46,7 @@ impl Decide for ByCall {
                 async move { PermitServiceClient::new(attempt.channel).acquire_permit(request).await }
             });
             let answered = answered.await.map_err(|failed| failed.error.with_request_id(&request.request_id));
-            // With the id in an error its caller can learn what became of the request.
+            // The id in the error lets the caller look up the outcome of the request.
             in_flight.settled();
             let Answered { message, asked_at, .. } = answered?;
             let since = *waits_since.get_or_insert(asked_at);

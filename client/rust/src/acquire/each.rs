@@ -72,7 +72,7 @@ async fn ask(client: Client, asked: Vec<Acquire>) -> Result<Vec<Result<Permit, E
             async move { PermitServiceClient::new(attempt.channel).acquire_permits(batch).await }
         });
     let answered = answered.await.map_err(Error::from);
-    // Nobody is told the ids of requests that have no answer of their own.
+    // Callers never see the ids of requests that have no answer of their own.
     if !matches!(answered, Err(Error::OutcomeUnknown { .. })) {
         in_flight.settled();
     }

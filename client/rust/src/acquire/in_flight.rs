@@ -2,8 +2,8 @@
 
 use crate::acquire::{give_back::give_back, request::Acquire};
 
-/// Requests that are under way. If it is dropped before they are [`settled`](InFlight::settled), because whoever waited for the answer has
-/// given up, the cluster may have granted them all the same: the answer is on its way, or lost with a connection.
+/// Requests that are under way. If it is dropped before they are [`settled`](InFlight::settled), because the caller has given up, the
+/// cluster may have granted them all the same: the answer is on its way, or lost with a connection.
 pub(crate) struct InFlight<'a> {
     asked: &'a [Acquire],
     /// The number of the last try; 0: nothing was sent, or all is settled.
@@ -37,7 +37,7 @@ impl Drop for InFlight<'_> {
         if self.tries == 0 {
             return;
         }
-        // Whoever has named a request may ask for it again, and is to have its permit.
+        // A caller that named the request may repeat it, and must then get its permit.
         for Acquire { client, request, .. } in self.asked.iter().filter(|asked| asked.keep.own_id) {
             give_back(client, request, self.tries);
         }

@@ -84,7 +84,7 @@ impl Acquire {
         self
     }
 
-    /// Who asks: the workflow or service, such as `crm-sync`.
+    /// The workflow or service that makes the request, such as `crm-sync`.
     pub fn consumer(mut self, consumer: impl Into<String>) -> Acquire {
         self.request.consumer = consumer.into();
         self
@@ -168,7 +168,7 @@ impl Acquire {
         Acquire { client: self.client.clone(), request: self.request.clone(), ..*self }
     }
 
-    /// The same request again, to learn what became of this id.
+    /// Repeats the request, to learn the outcome for this id.
     pub(crate) fn again_as(mut self, id: &str) -> Acquire {
         self.tries_before = self.tries_before.saturating_add(1);
         self.request.request_id = id.to_owned();

@@ -1,4 +1,4 @@
-//! Who holds a slot.
+//! The holder of a slot.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct HeldSlot {
     pub generation: u64,
     /// The permit that holds it: it can be [released](crate::Client::release) by this id.
     pub permit_id: String,
-    /// Who holds it, as the request said.
+    /// The consumer that holds the slot, as named in the request.
     pub consumer: String,
     /// On whose behalf, as the request said.
     pub subject: String,

@@ -137,9 +137,9 @@ impl<'a> Resources<'a> {
         answer.resource.ok_or_else(|| Error::incomplete("resource"))
     }
 
-    /// Ends the pause of a resource, or of one of its keys, and what came of the vendor's answers: waits, circuits, paces. With an
-    /// empty key of the resource as a whole and of all its keys; only the pauses that operators ordered of keys stay. The resource
-    /// with what is left.
+    /// Resumes a resource or one of its keys, and clears the waits, circuits and paces that the vendor's answers caused. An empty
+    /// key means the whole resource and all its keys; only pauses that operators set on keys stay. Returns the resource with what
+    /// is left.
     ///
     /// # Errors
     /// As [`Resources::pause`].
@@ -165,7 +165,7 @@ impl<'a> Resources<'a> {
         answer.resource.ok_or_else(|| Error::incomplete("resource"))
     }
 
-    /// Who holds slots of a resource.
+    /// Lists the holders of a resource's slots.
     ///
     /// # Errors
     /// [`Error::NotFound`].
@@ -284,7 +284,7 @@ impl<'a> Cluster<'a> {
         call!(self.client, OnlyUnsent, ClusterServiceClient.remove_member(request)).map(drop)
     }
 
-    /// Hands leadership to this voter, 0: to the one that is furthest along; who leads then.
+    /// Transfers leadership to this voter, or with 0 to the most up-to-date one. Returns the new leader.
     ///
     /// # Errors
     /// [`Error::NotFound`]; [`Error::Conflict`] when it is not a voter; [`Error::Unavailable`] or

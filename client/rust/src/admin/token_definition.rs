@@ -6,7 +6,7 @@ use tollgate_proto::v1::{self, Permission};
 
 use crate::duration::to_wire;
 
-/// A token to be created: who shows it may do this, on these resources.
+/// A token to create: what its bearer may do, and on which resources.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -43,7 +43,7 @@ impl TokenDefinition {
         self
     }
 
-    /// For whoever shows a certificate for this DNS name, instead of a secret.
+    /// Authenticates clients by a certificate for this DNS name, instead of a secret.
     pub fn certificate(mut self, name: impl Into<String>) -> TokenDefinition {
         self.0.certificate = name.into();
         self

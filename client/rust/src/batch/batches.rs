@@ -307,7 +307,7 @@ impl<R, T, E, C> Intake<R, T, E, C> {
     }
 }
 
-/// Tells each record's owner. Who does not wait any more is not told. Returns how many records failed.
+/// Sends each record's result to its caller, if that caller still waits. Returns how many records failed.
 fn hand_back<T, E, C>(result: Result<BatchOutcome<T, E>, CallError<C>>, replies: Vec<Reply<T, E, C>>) -> u64 {
     let records = replies.len() as u64;
     match result {

@@ -1,4 +1,4 @@
-//! What became of a record that was not taken.
+//! The error for a record that was not accepted.
 
 use std::{error, fmt, sync::Arc};
 

@@ -25,7 +25,7 @@ use crate::{
 /// as any [call](Limiter::call) is, and outlasts pauses ([`patience`](Batcher::patience)); records that fail one by one are not tried
 /// again, as only the caller knows what is wrong with them.
 ///
-/// [`add`](Batcher::add) waits for what becomes of its record, so have at least as many under way at once as the batches have room for, which
+/// [`add`](Batcher::add) waits for the outcome of its record, so have at least as many under way at once as the batches have room for, which
 /// is `size · batches` (800 by default). With fewer, batches leave half empty after they have lingered; one after the other, each record
 /// has a batch to itself. A whole import is in `examples/import.rs`:
 /// `contacts.map(|contact| batcher.add(contact)).buffer_unordered(800)`, with `StreamExt` of `futures-util`.
@@ -95,7 +95,7 @@ where
         self
     }
 
-    /// Adds a record to a batch, and waits for what becomes of it. Dropping the future withdraws the record, unless its batch has
+    /// Adds a record to a batch, and waits for its outcome. Dropping the future withdraws the record, unless its batch has
     /// left.
     ///
     /// # Errors

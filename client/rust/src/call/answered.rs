@@ -21,8 +21,8 @@ impl Permit {
     /// # }
     /// ```
     ///
-    /// A [`Limiter`](crate::Limiter) goes by it where what the call returns says less. It is for nobody else: a permit of your own is told
-    /// the answer by its [release](crate::Release::answer).
+    /// A [`Limiter`](crate::Limiter) uses this answer if the call's return value says less. Nothing else uses it: for a permit that you
+    /// manage yourself, report the answer with its [release](crate::Release::answer).
     pub fn answered<T: Observe>(&self, response: T) -> T {
         if let Observation::Answered(answer) = response.observe() {
             self.set_answer(answer);
@@ -30,7 +30,7 @@ impl Permit {
         response
     }
 
-    /// What came of the call that was given this permit, and returned this.
+    /// The outcome of the call under this permit, given what the call returned.
     pub(crate) fn observed(&self, returned: Observation) -> Observation {
         match self.take_answer() {
             Some(answer) => returned.completed_by(answer),

@@ -43,7 +43,7 @@ pub enum CallError<E> {
     /// Another one made the [shared](crate::Limiter::share) call, and it is not idempotent: it may have been carried out, and there is no
     /// result to be had. It was not made again.
     MadeBefore,
-    /// Whoever began it wants no more tries. It was not made, or not carried out, or may be made again.
+    /// The caller stopped further tries. The call was not made, was not carried out, or may be made again.
     #[non_exhaustive]
     Stopped {
         /// How often the vendor was called.

@@ -1,4 +1,4 @@
-//! What came of a call, as far as it matters for limits and for whether to try again.
+//! The outcome of a call, as far as it affects limits and retries.
 
 use std::{any::Any, convert::Infallible, error};
 
@@ -9,7 +9,7 @@ use crate::{
     permit::slot_guard::{self, SlotGuard},
 };
 
-/// What came of one call to a vendor.
+/// The outcome of one call to a vendor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Observation {
@@ -18,9 +18,9 @@ pub enum Observation {
     /// The vendor did not answer, or not in time, or the connection broke: it may have carried the call out.
     Unanswered,
     /// Nobody answered at the vendor's address: the connection was refused, the name is not known, or connecting took too long.
-    /// Nothing was sent, so the call may be made again whether or not it is idempotent. It is told as a failure of the vendor, so
-    /// that the circuit opens for the whole fleet. Its permit does not go back: whatever stands at that address may have counted
-    /// the attempt, and who is not reached is not to be called more often for it.
+    /// Nothing was sent, so the call may be made again whether or not it is idempotent. The client reports it as a vendor
+    /// failure, so that the circuit opens for the whole fleet. The permit is not returned: the server at that address may have
+    /// counted the attempt, and an unreachable vendor must not get more calls as a result.
     Unreached,
     /// No connection could be made, to the vendor or to where it has sent the caller: most clients of HTTP follow redirects, and do not say
     /// which of the addresses nobody answers at. So the vendor may have carried out the call, and only an idempotent one is made again,
@@ -36,7 +36,7 @@ pub enum Observation {
     Failed,
 }
 
-/// Something that tells what came of a call: the answer of an HTTP client, or its error. Implemented for `http::Response`; with the
+/// A value that describes the outcome of a call: the answer of an HTTP client, or its error. Implemented for `http::Response`; with the
 /// feature `reqwest` for its responses and errors; for [`Answer`] and [`Observation`], with any value beside them; and for `Result`s of
 /// those.
 ///
@@ -74,19 +74,19 @@ pub enum Observation {
     note = "implement `Observe` for an error of your own"
 )]
 pub trait Observe {
-    /// What came of it.
+    /// Returns the outcome of the call.
     fn observe(&self) -> Observation;
 
     /// Takes the slots of the call if the vendor is still at work on it, as while the body of a response is read, and frees them by
-    /// dropping the guard. Whoever gives it back, as is the default, says that all has come: then they are free at once.
+    /// dropping the guard. Return the guard, as the default does, if the response is complete: the slots are then freed at once.
     fn hold(&mut self, slots: SlotGuard) -> Option<SlotGuard> {
         Some(slots)
     }
 }
 
 impl Observation {
-    /// What came of a call that returned this, and that the vendor had answered so. An answer that refuses nothing is no reason for what
-    /// went wrong after it, such as a body that is cut.
+    /// The outcome of a call, from its return value and the vendor's answer. An answer that refuses nothing is no reason for what went
+    /// wrong after it, such as a body that is cut.
     pub(crate) fn completed_by(self, answer: Answer) -> Observation {
         match self {
             Observation::Answered(returned) if returned.status() == answer.status() => {
@@ -177,7 +177,7 @@ served!((), bool, i32, i64, u32, u64, usize, f64, String, Vec<T> where T, Option
 #[cfg(feature = "reqwest")]
 served!(bytes::Bytes, serde_json::Value);
 
-/// The status and the headers. The body has to be read by whoever wants its code known: [`Answer::body`].
+/// The status and the headers. To report the error code in the body, read the body yourself and pass it to [`Answer::body`].
 impl<T> Observe for http::Response<T> {
     fn observe(&self) -> Observation {
         Observation::Answered(Answer::of(self.status(), self.headers()))

@@ -125,7 +125,7 @@ impl Retries {
             Observation::Answered(answer) if answer.may_have_said_to_wait() => self.base.max(UNNAMED_WAIT),
             _ => self.base,
         };
-        // A cluster that was told to heed vendors for a moment only, or could not keep what it was told, grants at once.
+        // The cluster grants at once if it is configured to follow a vendor's waits only briefly, or could not store the report.
         Next::AskAfter(Retries { base, ..*self }.delay(n, random).max(wait.min(self.delay_max)))
     }
 

@@ -64,7 +64,7 @@ impl<Request> CallRules<Request> {
         self
     }
 
-    /// Who makes this call, and what permit it asks for.
+    /// The limiter that makes this call, and the permit request for it.
     pub(crate) fn of(&self, request: &Request) -> (Limiter, Acquire) {
         let limiter = self.limiter.clone();
         let limiter = match &self.idempotent {

@@ -1,4 +1,4 @@
-//! Telling what came of a call, and giving its permit back.
+//! Reports the outcome of a call and releases its permit.
 
 use std::{sync::Arc, time::Duration};
 
@@ -93,7 +93,7 @@ fn is_status(status: u16) -> bool {
     (100..=599).contains(&status)
 }
 
-/// The cluster keeps nothing that comes with a failure for others. So the failure is told first, by itself.
+/// The cluster does not share a result that comes with a failure. So the client reports the failure first, separately.
 async fn tell_apart(release: Release, report: Option<Report>) -> Option<Understood> {
     let understood = match report {
         Some(report) => report.await.map(Some).unwrap_or_else(not_reported),

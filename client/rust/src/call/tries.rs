@@ -64,7 +64,8 @@ impl<T, E> Try<T, E> {
 }
 
 impl<T: Observe, E: Observe> Try<T, E> {
-    /// What the cluster is told, and what came of the call under this permit. That a lease was lost says nothing of the vendor.
+    /// The outcome to report to the cluster, and the observation of the call under this permit. A lost lease says nothing about
+    /// the vendor.
     fn observed(&self, permit: &Permit) -> (Outcome, Observation) {
         match self {
             Try::Returned(result) => {

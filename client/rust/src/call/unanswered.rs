@@ -8,10 +8,10 @@
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unanswered {
     /// They stay taken until the lease ends, which is renewed no more: two thirds of it at least, and its grace. Most vendors do not notice
-    /// that a caller hangs up, and count the call until they are done with it. Who lets another one in at once is refused, and with each
-    /// call that hangs more so. Choose a lease ([`Acquire::lease`](crate::Acquire::lease), `lease_default` of the limit) at least half as
-    /// long again as a vendor may go on with a call that nobody waits for. The price: after an outage in which calls hang, the slots
-    /// come back with their leases only.
+    /// that a caller hangs up, and count the call until they are done with it. If the client starts another call at once, the vendor
+    /// refuses it, and each hanging call makes that more likely. Choose a lease ([`Acquire::lease`](crate::Acquire::lease), `lease_default`
+    /// of the limit) at least half as long again as a vendor may go on with a call that nobody waits for. The price: after an outage in
+    /// which calls hang, the slots come back with their leases only.
     ///
     /// The next try of an idempotent call waits for a slot beside them: where all slots are taken by calls that hang, until the first lease
     /// ends, or until its wait is over ([`Limiter::wait_up_to`](super::Limiter::wait_up_to)); then the call ends as one without a permit.

@@ -45,8 +45,8 @@ impl AbandonedRequests {
         !mem::replace(&mut pending.is_asked, true)
     }
 
-    /// The next requests that go in one message, at most so many; none: whoever asked about them is done. One whose call others may make has a
-    /// message to itself.
+    /// The next requests that go in one message, at most so many; an empty result means that the calling task is done. One whose call others
+    /// may make has a message to itself.
     pub(crate) fn batch(&self, max: usize) -> Vec<AbandonedRequest> {
         let mut pending = self.0.lock();
         pending.is_asked = !pending.requests.is_empty();

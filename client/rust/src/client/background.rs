@@ -71,8 +71,8 @@ impl Default for Background {
 }
 
 impl Background {
-    /// Does something on `runtime`, whoever waits for it. Most programs end with the runtime that the caller is in, so the end of that waits a
-    /// moment for it.
+    /// Runs a task on `runtime`, whether or not a caller waits for it. Most programs end with the runtime that the caller is in, so the end of
+    /// that waits a moment for it.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         runtime: &Handle,

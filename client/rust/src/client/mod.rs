@@ -75,8 +75,9 @@ impl Client {
         Ok(Client::of(Nodes::new(nodes, security, &runtimes)?, runtimes))
     }
 
-    /// A client over a connection that was made elsewhere: through TLS, a Unix socket, or inside of this process. It asks whoever
-    /// is at its other end, and never turns to another node. It works in the runtime that this is called in, as the connection does.
+    /// A client over a connection that was made elsewhere: through TLS, a Unix socket, or inside of this process. It calls the
+    /// server at the other end, and never switches to another node. It works in the runtime that this is called in, as the
+    /// connection does.
     ///
     /// If thousands of calls are open at once on it, give the channel the settings that [`connect`](Client::connect) uses:
     /// `initial_connection_window_size(1 << 30)`, `http2_max_concurrent_reset_streams(16_384)` and
@@ -124,7 +125,7 @@ impl Client {
         &self.runtimes
     }
 
-    /// Does something, whoever waits for it. [`Client::close`] does, and the end of a program for a moment.
+    /// Runs a task, whether or not a caller waits for it. [`Client::close`] waits for it, and an exiting program waits briefly.
     pub(crate) fn in_background<T: Send + 'static>(
         &self,
         job: impl Future<Output = T> + Send + 'static,

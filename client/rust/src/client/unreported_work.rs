@@ -1,4 +1,4 @@
-//! What became of work, summed until it is reported to the cluster.
+//! Work outcomes, summed until the client reports them to the cluster.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -17,7 +17,7 @@ pub(crate) struct UnreportedWork {
 impl UnreportedWork {
     /// Has it reported at once.
     pub(crate) fn flush(&self) {
-        // Whoever reports it waits, or is about to.
+        // The reporting task is waiting, or is about to.
         if !self.by_resource.lock().is_empty() {
             self.is_due.notify_one();
         }

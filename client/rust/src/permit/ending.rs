@@ -23,7 +23,7 @@ pub(crate) struct Ending {
     pub(crate) is_certain: bool,
 }
 
-/// Ends a permit, whoever waits for it: slots that the cluster does not take back within the deadline are freed later.
+/// Ends a permit, whether or not a caller waits: slots that the cluster does not take back within the deadline are freed later.
 pub(crate) async fn end(client: &Client, ending: Ending, deadline: Duration) -> Result<Released, Error> {
     let (reply, ended) = oneshot::channel();
     let working = client.clone();

@@ -74,7 +74,7 @@ impl Grant {
         self.lease.as_ref().map(|lease| SleepAwareInstant::now().lasting(lease.left()))
     }
 
-    /// Its call has ended in this way, whoever still has a part in the permit.
+    /// Records how the call ended, even if other handles still share the permit.
     pub(super) fn end_as(&self, outcome: Outcome, spent: Spent) {
         self.leave();
         let Spent { cost, amounts } = spent;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// What others have of a call that must not be made twice, when nobody knows what came of it or cannot tell them. No result of a vendor
-/// begins like this.
+/// The result that other callers get for a call that must not be repeated, when its outcome is unknown or cannot be shared. No result
+/// of a vendor begins like this.
 pub(crate) const OUTCOME_UNKNOWN: &[u8] = b"\0tollgate: outcome unknown";
 
 /// What others are to have of a call, and for how long.

@@ -75,7 +75,7 @@ impl Permit {
             resource: granted.resource,
             key: granted.key,
             lease,
-            // Whoever has named a request may ask for it again, and is to have its permit.
+            // A caller that named the request may repeat it, and must then get its permit.
             on_drop: Mutex::new(if keep.own_id { OnDrop::Return } else { OnDrop::Nothing }),
             client,
         };

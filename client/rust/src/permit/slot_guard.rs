@@ -43,8 +43,8 @@ impl SlotGuard {
         self.permit = None;
     }
 
-    /// Whoever read the answer has stopped, and the vendor may be at work on it: the slots are left to their lease, unless the limiter
-    /// [says otherwise](crate::Unanswered).
+    /// The caller stopped reading the answer, and the vendor may be at work on it: the slots are left to their lease, unless the
+    /// limiter [says otherwise](crate::Unanswered).
     fn abandon(self) {
         if self.permit.as_ref().is_some_and(|permit| permit.is_left_to_its_lease()) {
             self.disarm();

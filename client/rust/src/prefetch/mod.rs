@@ -103,7 +103,7 @@ struct Shared {
 struct Stock {
     chunk: Option<Chunk>,
     sizing: Sizing,
-    /// The next chunk while it is asked for, and then what became of that.
+    /// The pending request for the next chunk, and then its result.
     asking: Option<Asking>,
 }
 
@@ -171,7 +171,7 @@ impl Prefetch {
                     return self.shared.wait_for_one(asked_at.elapsed()).await;
                 }
                 Err(denied @ Error::Denied(_)) => return Err(denied),
-                // Who has come late has time left for another try.
+                // A caller that joined late has time left for another try.
                 Err(error)
                     if error.is_temporary() && !error.is_closed() && asked_at.elapsed() < deadline / 2 => {}
                 Err(error) => return Err(error),
@@ -201,7 +201,7 @@ impl Shared {
         let (answer, asking) = watch::channel(None);
         stock.asking = Some(asking.clone());
         let shared = self.clone();
-        // Others wait for it, too, so it does not end with whoever began it.
+        // Other callers wait for it too, so it outlives the caller that started it.
         self.unit
             .client
             .runtimes()
@@ -257,10 +257,10 @@ impl Shared {
         }
     }
 
-    /// How many calls a chunk may be for, by what is told of the limits that it was taken from.
+    /// The most calls that a chunk may cover, based on what the cluster reports about its limits.
     async fn most(&self, permit: &Permit, definition: &mut Option<Resource>) -> Result<u64, Error> {
         if permit.replayed() {
-            // Nothing is told.
+            // The cluster reported nothing.
             return Ok(self.stock.lock().sizing.most());
         }
         let by = |resource: &Resource| {

@@ -42,7 +42,7 @@ const BACKOFF_IN_BACKGROUND: ExponentialBuilder =
 pub(crate) enum Repeat {
     /// It has a request id, or repeating it changes nothing.
     Freely,
-    /// It changes nothing, whatever became of it.
+    /// The call changes nothing, whatever its outcome.
     Reading,
     /// Only when it certainly was not carried out.
     OnlyUnsent,

@@ -28,7 +28,7 @@ pub(crate) struct Fault {
     is_hopeless: bool,
 }
 
-/// Something that no other try mends, but whoever configures the program.
+/// An error that a retry cannot fix: the user has to change the program's configuration.
 #[derive(Clone, Copy)]
 struct Mistake {
     /// The environment variable to correct.
@@ -132,7 +132,7 @@ impl Fault {
         &self.message
     }
 
-    /// What the caller is told when this is the end. `certain`: no try so far can have taken effect.
+    /// The error that the caller gets if this try is the last. `certain`: no try so far can have taken effect.
     pub(crate) fn into_error(self, certain: bool) -> Error {
         let message = self.message.clone();
         match self.verdict() {

@@ -1,4 +1,4 @@
-// What came of a call, as far as it matters for limits and for whether to try again.
+// The outcome of a call, as far as it affects limits and retries.
 
 import { isObject } from "../check.js";
 import { isNotConnected, systemCode } from "../cluster/fault.js";

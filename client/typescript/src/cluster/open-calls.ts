@@ -6,7 +6,7 @@ import { Outbox, type Outgoing } from "./outbox.js";
 /** How long the answer to a cancelled call may be on its way. */
 const CANCELLED_FOR = 60_000;
 
-/** Who waits for an answer, and until when. */
+/** A call that waits for an answer, and its deadline. */
 export interface OpenCall extends Outgoing {
   answered: (answer: StreamAnswer) => void;
   /** There is no answer. `isUnsent`: the node has not seen the call. */

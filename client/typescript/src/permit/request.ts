@@ -24,13 +24,13 @@ export interface PermitOptions {
   cost?: number | undefined;
   /** What the call uses of limits with a dimension, such as `{ input_tokens: 1200 }`. */
   amounts?: Record<string, number> | undefined;
-  /** Who asks: the workflow or service, such as `crm-sync`. */
+  /** The workflow or service that makes the request, such as `crm-sync`. */
   consumer?: string | undefined;
   /** On whose behalf you call: an end user or a mailbox. */
   subject?: string | undefined;
   /** Which credential of the resource to use. Default: the one with the most left. */
   key?: string | undefined;
-  /** Who goes first among those that wait. Default `medium`. */
+  /** Decides which waiting request goes first. Default `medium`. */
   priority?: Priority | undefined;
   /** How long the request may wait for its turn; `Infinity`: without end. Default: not at all; in `call` and `fetch`, 90 s. */
   maxWait?: number | undefined;

@@ -67,7 +67,7 @@ fn over_time(of: &ResourceHistory, history: &GetHistoryResponse) -> String {
     table(["FROM", calls, throttled, client, server, timeouts, waiting], &rows)
 }
 
-/// Who used the quota, those first who used most.
+/// The consumers of the quota, highest usage first.
 fn consumers(of: &ResourceHistory) -> String {
     let named = of.consumers.iter().map(|of| {
         let name = if of.consumer.is_empty() { "(none)" } else { of.consumer.as_str() };

@@ -13,9 +13,9 @@
 //! reserves are shares that add up to at most the whole. Refill: what a bucket's reserves gain is at most their shares of what
 //! the bucket gains, and where the bucket is full, the sum of its reserves still is at most their capacity and so no more than
 //! the bucket's. A window's counters, and slots, forget the same debits at the same moments; each debit that is forgotten was
-//! counted by a reserve for no more than by the limit. A request of a with r left of c's own reserve: if a ≤ r, both sides
-//! fall by a; else the right side is now the sum over the others, which rule 2 has left. What is given back of a reserve is no
-//! more than what the limit was given back. Hence whoever asks for no more than is left of its reserve finds room.
+//! counted by a reserve for no more than by the limit. A request of a with r left of c's own reserve: if a ≤ r, both sides fall
+//! by a; else the right side is now the sum over the others, which rule 2 has left. What is given back of a reserve is no more
+//! than what the limit was given back. Hence a request for no more than is left of its reserve finds room.
 //!
 //! It does not hold for what was not granted by this rule: where a settlement turns out to weigh more than
 //! was acquired, where others than the fleet use the limit, after a definition has changed, and while a

@@ -30,8 +30,8 @@ pub(super) struct Call<'a> {
     pub rules: LogVersion,
     /// The permit, while it is remembered.
     pub granted: Option<&'a Permit>,
-    /// Who called what. For a permit that is not remembered, this is only what the report says; what the
-    /// report omits is unknown.
+    /// The caller and the operation. For a permit that is not remembered, this is only what the report says; what the report
+    /// omits is unknown.
     pub caller: CallLabels<'a>,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Demand {
 /// One for each limit that applies. Few resources have more than four limits, and no request of theirs allocates.
 pub(super) type Demands = SmallVec<[Demand; 4]>;
 
-/// Who calls what with which key: what selects limits and their counters.
+/// The caller, operation and key of a call, which select limits and their counters.
 pub(super) struct CallLabels<'a> {
     pub operation: &'a Label,
     pub key: &'a Label,

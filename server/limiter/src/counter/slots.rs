@@ -29,7 +29,7 @@ pub struct Slots {
     pending: BTreeSet<(ClusterTime, u32)>,
 }
 
-/// Who holds a slot.
+/// The holder of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HeldBy {
     /// Its holder, which is also its fencing generation.

@@ -8,7 +8,7 @@ use super::{CallOutcome, ClusterTime, Label, ResourceName};
 pub struct CallChange {
     /// What is called.
     pub resource: ResourceName,
-    /// Who calls; may be empty.
+    /// The consumer that calls; may be empty.
     pub consumer: Label,
     /// When the call was permitted.
     pub granted_at: ClusterTime,

@@ -13,7 +13,7 @@ pub struct CallScope {
     /// What for.
     #[n(1)]
     pub operation: Label,
-    /// Who calls.
+    /// The consumer that calls.
     #[n(2)]
     pub consumer: Label,
     /// On whose behalf.
@@ -27,7 +27,7 @@ pub enum CallLabel {
     /// What for.
     #[n(0)]
     Operation,
-    /// Who calls.
+    /// The consumer that calls.
     #[n(1)]
     Consumer,
     /// On whose behalf.

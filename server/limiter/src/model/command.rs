@@ -15,8 +15,8 @@ use super::{
 /// A change, as the log carries it. Everything in it was checked as far as it can be without the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
-    /// Request a permit. Shared, because several parts hold a request while it is open: who retries it, who counts it, the
-    /// queue, its log entry.
+    /// Request a permit. Shared, because several parts hold a request while it is open: the retry logic, the code that counts it,
+    /// the queue and its log entry.
     #[n(0)]
     Acquire(#[cbor(n(0), with = "super::shared")] Arc<Acquire>),
     /// Extend a lease.
@@ -138,7 +138,7 @@ pub struct Acquire {
     /// Per dimension, each at most [`MAX_AMOUNT`].
     #[n(3)]
     pub amounts: BTreeMap<Dimension, u64>,
-    /// Who requests it; may be empty.
+    /// The consumer that requests the permit; may be empty.
     #[n(4)]
     pub consumer: Label,
     /// On whose behalf; may be empty.

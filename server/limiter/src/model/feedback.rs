@@ -94,7 +94,7 @@ pub struct Report {
     /// calls the answer is about; empty: not stated. If it is remembered, its own are used.
     #[cbor(n(5), default)]
     pub operation: Label,
-    /// Who called.
+    /// The consumer that made the call.
     #[cbor(n(6), default)]
     pub consumer: Label,
     /// On whose behalf.

@@ -12,7 +12,7 @@ use super::{
 /// Work to plan.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Work {
-    /// Who does it; may be empty.
+    /// The consumer that does the work; may be empty.
     #[n(0)]
     pub consumer: Label,
     /// Requests that wait with a lower priority are not served before it.

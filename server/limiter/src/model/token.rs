@@ -1,4 +1,4 @@
-//! Tokens: who may do what, on which resources.
+//! Tokens: what a client may do, and on which resources.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 

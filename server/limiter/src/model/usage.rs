@@ -71,7 +71,7 @@ pub struct BudgetUse {
     pub used: u64,
 }
 
-/// Who uses a resource.
+/// The figures of one consumer of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ConsumerFigures {
     /// May be empty.

@@ -1,5 +1,5 @@
-//! Who made the calls of permits that were released lately: what a vendor answered may be reported after the release, by the
-//! permit's id alone. Only resources with keys need it, since a report must say which key it is about.
+//! The callers of recently released permits: what a vendor answered may be reported after the release, by the permit's id alone.
+//! Only resources with keys need it, since a report must say which key it is about.
 
 use minicbor::{Decode, Encode};
 

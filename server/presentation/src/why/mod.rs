@@ -18,7 +18,7 @@ use crate::text::{
     thousands,
 };
 
-/// Who waits no longer than this is not stuck: a limit that has room again by then works as it should.
+/// A request that waits no longer than this is not stuck: a limit that has room again by then works as it should.
 pub const SOON: Duration = Duration::from_secs(60);
 
 /// How well permits are granted, the worst first.

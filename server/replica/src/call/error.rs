@@ -75,7 +75,7 @@ pub enum ReplicaError {
     #[error("this node does not lead")]
     #[n(0)]
     NotLeader {
-        /// Who does, if known.
+        /// The current leader, if known.
         #[n(0)]
         leader: Option<NodeId>,
     },

@@ -75,7 +75,7 @@ pub enum Call {
         #[n(1)]
         call: Box<Call>,
     },
-    /// Count what became of work in the metrics of the called node, leader or not. A node that does not know the resource refuses it as
+    /// Count work outcomes in the metrics of the called node, leader or not. A node that does not know the resource refuses it as
     /// [`ReplicaError::NotLeader`].
     #[n(8)]
     CountWork(#[n(0)] WorkReport),
@@ -179,7 +179,7 @@ impl Call {
         }
     }
 
-    /// Whether it is [`Call::CountWork`], whoever makes it.
+    /// Whether it is [`Call::CountWork`], regardless of the caller.
     pub fn counts_work(&self) -> bool {
         match self {
             Call::OfToken { call, .. } => call.counts_work(),
@@ -187,7 +187,7 @@ impl Call {
         }
     }
 
-    /// The call itself, whoever makes it.
+    /// The call itself, regardless of the caller.
     fn inner_mut(&mut self) -> &mut Call {
         match self {
             Call::OfToken { call, .. } => call,
@@ -289,8 +289,8 @@ pub enum Query {
     /// How long some work would take.
     #[n(5)]
     Estimate(#[n(0)] Work),
-    /// The feedback rules of a resource: how it heeds the answers to its vendor calls. Any node answers for what it knows, and refuses the
-    /// rest as [`ReplicaError::NotLeader`]; the leader answers always.
+    /// The feedback rules of a resource: how it responds to the vendor's answers. Any node answers for what it knows, and refuses the rest
+    /// as [`ReplicaError::NotLeader`]; the leader answers always.
     #[n(6)]
     FeedbackRulesHere(#[n(0)] CallTarget),
     /// What the fleet did to its vendors.

@@ -138,7 +138,7 @@ pub struct ClusterView {
 /// One member as a node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MemberView {
-    /// Who.
+    /// The member.
     #[n(0)]
     pub member: Member,
     /// Votes.

@@ -1,9 +1,9 @@
-//! What became of work, as clients report it.
+//! Work outcomes, as clients report them.
 
 use minicbor::{Decode, Encode};
 use tollgate_limiter::ResourceName;
 
-/// What became of work since the client's last report.
+/// The outcome of work since the client's last report.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WorkReport {
     /// The resource that it was for.

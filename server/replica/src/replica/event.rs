@@ -61,12 +61,12 @@ pub enum Effect<C> {
     Plan {
         /// What the plan is made of.
         planning: Box<Planning>,
-        /// Who receives the reply.
+        /// The caller that receives the reply.
         caller: C,
     },
     /// The reply to a call.
     Reply {
-        /// Who receives it.
+        /// The caller that receives it.
         caller: C,
         /// The reply itself.
         result: Result<Reply, ReplicaError>,

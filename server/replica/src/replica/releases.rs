@@ -2,7 +2,7 @@
 //! repetition gets the reply that was lost.
 //!
 //! This is no part of the replicated state: each replica learns it from the entries that it applies, and a snapshot does not
-//! contain it. It changes what a caller is told, never what is decided.
+//! contain it. It changes the reply that a caller gets, never the decision.
 
 use tollgate_limiter::{
     CallTarget, Command, CommandError, CommandOutcome, CommandResult, FeedbackRules, Label, Limiter, Nanos,

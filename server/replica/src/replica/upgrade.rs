@@ -1,9 +1,9 @@
 //! Which rules the log follows while members are of different versions: the highest that all of them know.
 //!
-//! Each node tells its peers regularly which rules it knows, and the replicated state keeps the last word of each, for times
-//! when a member is away. Who never said anything is taken for a node of version 0.1.0. The leader writes entries by the rules
-//! that all know; from the first of them on, no node that knows less can take part, and going back to its version is not
-//! possible.
+//! Each node tells its peers regularly which rules it knows, and the replicated state keeps the last word of each, for times when
+//! a member is away. A member that has never reported its rules counts as a node of version 0.1.0. The leader writes entries by
+//! the rules that all know; from the first of them on, no node that knows less can take part, and going back to its version is
+//! not possible.
 
 use raft::eraftpb::{Entry, EntryType};
 use tollgate_limiter::LogVersion;

@@ -1,5 +1,5 @@
-//! Reports of what became of work. The node that is told counts them for its metrics, whether it leads or not, if it knows the resource:
-//! nothing is written.
+//! Reports of work outcomes. The node that receives a report counts it in its metrics if it knows the resource, whether it leads or not.
+//! Nothing is written.
 
 use tollgate_limiter::{CommandError, WallTime};
 

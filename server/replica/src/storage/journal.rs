@@ -46,7 +46,7 @@ impl<F: LogFiles> Journal<F> {
         }
     }
 
-    /// Records that the journal holds something, before anybody is told that it does. Were this done first, a crash in between would
+    /// Records that the journal holds something, before any write is acknowledged. Were this done first, a crash in between would
     /// look like a loss.
     fn begin(&mut self) -> Result<(), Fatal> {
         if !self.has_begun {

@@ -1,9 +1,9 @@
 //! What is read at a start must be what the disk has, not what the kernel remembers.
 //!
-//! After a write or an fsync that failed, the kernel keeps the pages and marks them clean: whoever reads them finds data that never
-//! reached the disk, and the next fsync has nothing to complain about (Rebello et al., "Can Applications Recover from fsync Failures?",
-//! ATC 2020). A process that is started again would count it as durable. So before a start believes a file, it syncs it, which
-//! writes what a killed process has left, and drops it from the cache: what is read then comes from the disk.
+//! After a write or an fsync that failed, the kernel keeps the pages and marks them clean: a process that reads them finds data that
+//! never reached the disk, and the next fsync has nothing to complain about (Rebello et al., "Can Applications Recover from fsync
+//! Failures?", ATC 2020). A process that is started again would count it as durable. So before a start believes a file, it syncs it,
+//! which writes what a killed process has left, and drops it from the cache: what is read then comes from the disk.
 
 use std::{
     fs::{self, File},
@@ -28,7 +28,7 @@ pub(super) fn sync_and_drop(directory: &Path) -> io::Result<()> {
 pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     match File::open(directory) {
-        // Who may create something in a directory need not be able to read it.
+        // A process may be allowed to create files in a directory that it cannot read.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
         opened => opened?.sync_all(),
     }

@@ -1,4 +1,4 @@
-//! What `tollgate dev` prints: who runs where, and lines to paste next.
+//! What `tollgate dev` prints: which node runs where, and lines to paste next.
 
 use std::collections::BTreeMap;
 

@@ -128,8 +128,8 @@ pub(super) fn prepare(layout: &Layout, fresh: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The nodes could not start, and whoever has the ports could be another cluster, which would be taken for this one and be given its
-/// samples.
+/// The nodes could not start on taken ports. Another cluster could own them: this command would mistake it for its own and apply the
+/// samples to it.
 fn refuse_taken_ports(layout: &Layout) -> Result<(), Failure> {
     for address in layout.addresses() {
         TcpListener::bind(&address).map_err(|error| {

@@ -1,4 +1,4 @@
-//! Parses what clients say became of work.
+//! Parses the work outcomes that clients report.
 
 use std::ops::RangeInclusive;
 

@@ -48,7 +48,7 @@ pub fn is_asked_for(request: &Request) -> bool {
     file.is_some_and(|(_, kind, _)| *kind != HTML || accepts_html(request.headers()))
 }
 
-/// Programs that ask for the page's address want no page: they are told where the routes are described.
+/// Programs that request the page's address do not want a page: the reply says where the routes are described.
 async fn serve(request: Request, kind: &'static str, text: &'static str) -> Response {
     if kind == HTML && !accepts_html(request.headers()) {
         return nothing_here(request).await;

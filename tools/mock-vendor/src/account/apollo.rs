@@ -80,7 +80,7 @@ fn refused(index: usize, window: &Fixed, now: Instant) -> Refusal {
     let amount = window.amount.enforced();
     let message =
         format!("The maximum number of api calls allowed for this endpoint is {amount} times per {unit}.");
-    // Whole seconds: whoever waits for so long is not too early.
+    // Whole seconds: a client that waits this long is not too early.
     let seconds = window.ends_in(now).as_millis().div_ceil(1_000);
     Refusal {
         limit,
@@ -93,7 +93,7 @@ fn refused(index: usize, window: &Fixed, now: Instant) -> Refusal {
 impl Account for ApolloAccount {
     fn arrive(&mut self, asked: &CallRequest, _: &Traffic, now: Instant) -> Result<(), Refusal> {
         let windows = self.windows(asked);
-        // The longest first: whoever is refused by it need not come back in a minute.
+        // The longest first: a client that it refuses need not retry in a minute.
         for index in (0..windows.len()).rev() {
             if let Some(window) = &mut windows[index]
                 && !window.has_room(now, 1)

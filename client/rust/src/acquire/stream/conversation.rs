@@ -185,7 +185,7 @@ impl Conversation {
         v1::StreamPermitsRequest { calls, cancelled }
     }
 
-    /// Hands an answer to whoever waits for it; an error when this node is of no use to the other calls, either.
+    /// Passes an answer to the waiting caller. Fails if the other calls cannot use this node either.
     fn answered(&mut self, answer: v1::StreamAnswer) -> Result<(), Status> {
         let Some(mut call) = self.open.remove(&answer.id) else {
             self.give_back_unseen(answer);
@@ -264,7 +264,7 @@ impl Conversation {
         use v1::acquire_permit_response::Decision;
         if let Some(Answer::Acquired(message)) = answer.answer
             && let Some(Decision::Granted(granted)) = message.decision
-            // Whoever has named a request may have asked for it again, and hold this very permit by now.
+            // A caller that named the request may have repeated it, and may already hold this permit.
             && is_own(answer.id)
         {
             self.client.release(granted.permit_id).outcome(Outcome::NotSent).detach();

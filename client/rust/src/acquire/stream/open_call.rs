@@ -68,10 +68,10 @@ impl OpenCall {
         v1::StreamCall { id, call, timeout: Some(to_wire(timeout)) }
     }
 
-    /// Tells whoever waits why there is no answer.
+    /// Sends the waiting caller the reason why there is no answer.
     pub(super) fn fail(self, fault: Fault) {
         let error = fault.into_error(self.is_certain).with_request_id(&self.acquire.request.request_id);
-        // Whoever does not read it has given up.
+        // If the receiver is gone, the caller has given up.
         let _ = self.reply.send(Err(error));
     }
 }

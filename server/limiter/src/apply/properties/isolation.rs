@@ -60,7 +60,7 @@ fn command(tenant: TokenId, permits: &[PermitId], deed: &Deed) -> Option<Command
     })
 }
 
-/// What the first tenant is answered. Its permits are told by their place.
+/// The answers that the first tenant gets. Its permits are identified by their position.
 fn answers_of_the_first(resources: &[Resource], steps: &[Step], with_the_second: bool) -> Vec<CommandResult> {
     let (mut limiter, mut stamp, mut answers) = (Limiter::new(LogVersion::LATEST), BIRTH, Vec::new());
     for (resource, tenant) in resources.iter().zip([TokenId(1), TokenId(2)]) {
