@@ -5,21 +5,22 @@
 //! no more calls are sent to it; then it transfers leadership to another node; then the open calls get their responses; and
 //! only then does the replica stop.
 
-use std::{io, net::TcpListener, sync::Arc, time::Duration};
+mod error;
+mod port;
+
+use std::{sync::Arc, time::Duration};
 
 use axum::extract::Request;
 use prometheus_client::registry::Registry;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{Semaphore, mpsc, watch},
-    task::JoinError,
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tollgate_replica::{
     call::{Call, MemberChange, Reply},
     driver::{self, Beginning, NodeConfig, Running},
-    fatal::{DataDirError, Fatal},
     handle::{ReplicaHandle, Status, replica_handle},
     members::{Member, Members},
     storage::data_dir::DataDir,
@@ -28,6 +29,11 @@ use tollgate_vendors::preset::{self, Loaded, PresetFile, PresetFileError, Preset
 use tonic::service::Routes;
 use tracing::{info, warn};
 
+pub use self::error::ServerError;
+use self::{
+    error::why_ended,
+    port::{Port, PortsTls},
+};
 use crate::{
     access::{Access, AccessRules, openness},
     config::{self, Config, Listen},
@@ -35,11 +41,9 @@ use crate::{
     metrics::{self, Metrics},
     monitoring,
     node::{Node, UnknownVendors},
-    port_labels::PortLabels,
-    ports::{self, Audience, BindError, CLIENTS, PEERS, Ports, Services, WATCHERS, misdirected},
+    ports::{CLIENTS, PEERS, Ports, WATCHERS, misdirected},
     router::Router,
     threads::{ThreadPool, Threads},
-    tls::{LiveTls, PortTls, TlsError, TlsMetrics, material::Callers},
     traces::{Collector, Traces},
     transport::{Transport, handshake::Expelled},
     version::{VERSION, Versions},
@@ -54,46 +58,6 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// How long the connections of other nodes may take to end.
 const PEERS_DRAIN_MAX: Duration = Duration::from_secs(1);
 
-/// Why a node cannot start, or cannot go on. The message says what to do.
-#[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    /// A preset of the user's own cannot be used.
-    #[error("presets: {0}")]
-    Preset(#[from] PresetFileError),
-    /// A port is taken.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The files of a certificate cannot be used.
-    #[error("tls.{port}: {error}")]
-    Tls {
-        /// The port that they are for.
-        port: &'static str,
-        /// What is wrong with them.
-        error: TlsError,
-    },
-    /// The collector of traces cannot be used as it is configured.
-    #[error("traces.{0}")]
-    Traces(String),
-    /// The administrator's token cannot be used.
-    #[error("access.administrator_token_file: {0}")]
-    Administrator(String),
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The replica met a fault after which it must not go on.
-    #[error(transparent)]
-    Fatal(#[from] Fatal),
-    /// The other nodes say that this one does not belong to the cluster.
-    #[error(transparent)]
-    Expelled(#[from] Expelled),
-    /// The replica's task ended unexpectedly.
-    #[error("the replica ended without being asked to: {0}")]
-    ReplicaGone(String),
-    /// A system call failed that never should.
-    #[error("the system refuses: {0}")]
-    System(#[from] io::Error),
-}
-
 /// A node that serves. Dropping it cuts everything off, as a crash would.
 pub struct Server {
     node: Node,
@@ -107,39 +71,6 @@ pub struct Server {
     _http_port: Port,
     _tls_tasks: Vec<AbortOnDropHandle<()>>,
     pool: ThreadPool,
-}
-
-/// The TLS of each port, and the tasks that keep it up to date.
-#[derive(Default)]
-struct PortsTls {
-    client: Option<Arc<LiveTls>>,
-    peer: Option<Arc<LiveTls>>,
-    http: Option<Arc<LiveTls>>,
-    tasks: Vec<AbortOnDropHandle<()>>,
-}
-
-impl PortsTls {
-    fn start(config: &Config, metrics: &TlsMetrics) -> Result<PortsTls, ServerError> {
-        let mut tasks = Vec::new();
-        let mut start = |port, audience: Audience, settings: &Option<PortTls>, callers| {
-            let Some(settings) = settings else { return Ok(None) };
-            let started = LiveTls::start(audience.name, settings.clone(), callers, metrics);
-            let (live, task) = started.map_err(|error| ServerError::Tls { port, error })?;
-            tasks.push(task);
-            Ok::<_, ServerError>(Some(live))
-        };
-        let nodes = Callers::Nodes { cluster: config.cluster.clone(), node: config.id };
-        let client = start("client", CLIENTS, &config.tls.client, Callers::Clients)?;
-        let peer = start("peer", PEERS, &config.tls.peer, nodes)?;
-        let http = start("http", WATCHERS, &config.tls.http, Callers::Clients)?;
-        Ok(PortsTls { client, peer, http, tasks })
-    }
-}
-
-/// A port that is served.
-struct Port {
-    stop: CancellationToken,
-    task: AbortOnDropHandle<()>,
 }
 
 impl Server {
@@ -317,33 +248,6 @@ impl Server {
     }
 }
 
-impl Port {
-    fn serve(
-        audience: Audience,
-        listener: TcpListener,
-        tls: Option<Arc<LiveTls>>,
-        services: impl Services,
-        threads: &Threads,
-        metrics: &Metrics,
-    ) -> Port {
-        let stop = CancellationToken::new();
-        let refused = metrics.connections_refused.get_or_create(&PortLabels { port: audience.name }).clone();
-        let served = ports::serve(audience, listener, tls, services, threads.clone(), refused, stop.clone());
-        let task = AbortOnDropHandle::new(threads.first().spawn(async move {
-            if let Err(error) = served.await {
-                warn!(%error, "the port for {} is not served any more", audience.name);
-            }
-        }));
-        Port { stop, task }
-    }
-
-    /// Accepts no more calls, and waits for those that are open. Returns whether they all ended in time.
-    async fn close(self, within: Duration) -> bool {
-        self.stop.cancel();
-        timeout(within, self.task).await.is_ok()
-    }
-}
-
 /// Compares the configuration with the members of the cluster, as soon as this node is known to be one.
 async fn warn_of_differences(config: Config, mut status: watch::Receiver<Status>) {
     let is_member = |status: &Status| status.members.by_id.contains_key(&config.id);
@@ -375,14 +279,6 @@ fn node_config(config: &Config) -> NodeConfig {
         election_timeout: config.election_timeout.0,
         snapshot_log_bytes: config.snapshot_log.0,
         disk_reserve_bytes: config.disk_reserve.0,
-    }
-}
-
-fn why_ended(ended: Result<Result<(), Fatal>, JoinError>) -> ServerError {
-    match ended {
-        Ok(Err(fatal)) => fatal.into(),
-        Ok(Ok(())) => ServerError::ReplicaGone("its task returned".to_owned()),
-        Err(gone) => ServerError::ReplicaGone(gone.to_string()),
     }
 }
 

@@ -119,8 +119,8 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_CONNECTION_THREADS", value_name = "N")]
     pub connection_threads: Option<u64>,
 
-    /// Send clients to the leader. With false, they stay on the node that they called: that adds a hop, and spreads their
-    /// connections over all nodes [default: true].
+    /// Send clients to the leader. With =false, they stay on the node that they called and learn no other address, so that a
+    /// load balancer can spread them over all nodes [default: true].
     #[arg(long, env = "TOLLGATE_REDIRECT_CLIENTS", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub redirect_clients: Option<bool>,

@@ -33,5 +33,5 @@ pub fn json(body: &Bytes) -> Result<Value, Failure> {
     }
     let text = text::to_utf8(body.to_vec());
     serde_json::from_slice(&text)
-        .map_err(|error| Invalid::field("(message)", format_args!("is no JSON: {error}")).into())
+        .map_err(|error| Invalid::field("(message)", format_args!("is not valid JSON: {error}")).into())
 }

@@ -67,7 +67,7 @@ def _give_all_back() -> None:
     patience = max(cluster.config.deadline for cluster in clusters)
     thread.entrust(_all(cluster.background.give_all_back(PATIENCE) for cluster in clusters), PATIENCE + 1)
     if any(cluster.background.is_busy() for cluster in clusters):
-        log.warning("the cluster does not take back what this program has: trying for %.0f s more", patience)
+        log.warning("cannot release this program's permits yet: trying for %.0f s more", patience)
         thread.entrust(_all(cluster.background.idle(patience) for cluster in clusters), patience)
 
 

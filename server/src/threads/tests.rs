@@ -1,0 +1,44 @@
+use std::future::pending;
+
+use tokio::sync::oneshot;
+
+use super::*;
+
+#[tokio::test]
+async fn a_connection_goes_to_the_thread_with_the_fewest() {
+    let pool = ThreadPool::start(3).unwrap();
+    let mut names = Vec::new();
+    for lasts in [true, false, true, true, true] {
+        let (name, named) = oneshot::channel();
+        pool.threads().spawn(Start::AtOnce, async move {
+            name.send(thread::current().name().unwrap().replace("connections-", "")).unwrap();
+            if lasts {
+                pending::<()>().await;
+            }
+        });
+        names.push(named.await.unwrap());
+        while !lasts && pool.threads().0[1].tasks.load(Ordering::Relaxed) > 0 {
+            yield_now().await;
+        }
+    }
+    assert_eq!(names, ["0", "1", "1", "2", "0"]);
+}
+
+#[tokio::test]
+async fn older_tasks_run_between_the_starts_of_a_crowd() {
+    let started = Arc::new(AtomicUsize::new(0));
+    let threads = Threads::current();
+    for _ in 0..1_000 {
+        let started = started.clone();
+        threads.spawn(Start::InTurn, async move { _ = started.fetch_add(1, Ordering::Relaxed) });
+    }
+    let older = tokio::spawn(async move {
+        let mut rounds = 0;
+        while started.load(Ordering::Relaxed) < 1_000 {
+            rounds += 1;
+            yield_now().await;
+        }
+        rounds
+    });
+    assert!(older.await.unwrap() >= 1_000 / STARTS_PER_ROUND / 2);
+}
