@@ -156,7 +156,7 @@ async fn a_malformed_message_ends_the_stream_with_the_reason() {
     let served = Served::new(Rig::leading(by_cost).await).await;
     let calls = enveloped(0, br#"{"calls":[]}"#);
     for (wrong, reason) in [
-        (enveloped(0, b"{"), "no JSON"),
+        (enveloped(0, b"{"), "not valid JSON"),
         (enveloped(0, br#"{"cals":[]}"#), "did you mean `calls`?"),
         (enveloped(1, b"{}"), "flags must be 0"),
         (Bytes::from_static(&[0, 0, 16, 0, 1]), "more than 1048576 bytes"),
