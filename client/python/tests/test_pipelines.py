@@ -148,7 +148,7 @@ def test_a_batch_fails_record_by_record(node, client):
     assert str(results[3]) == "no such record"
     assert len(node.of("AcquirePermit")) == 3
     assert client.batch("a", [], send) == []
-    assert "nobody knows whose" in str(client.batch("a", [1, 2], lambda permit, records: [1])[0])
+    assert "1 results for 2 records" in str(client.batch("a", [1, 2], lambda permit, records: [1])[0])
     assert not node.of("ReportWork")
     client.close()
     assert node.of("ReportWork") == [{"resource": "a", "dead_letters": 0, "batch_records_done": 19, "batch_records_failed": 8}]
