@@ -195,7 +195,7 @@ class Permit(BasePermit):
 class AsyncPermit(BasePermit):
     """The right to make one call to a vendor. Leave its `async with` block, or await `release`, and its slots are free."""
 
-    _BUSY = "the event loop was busy with something else: do long computations in another thread or process"
+    _BUSY = "the event loop was busy with something else: do long computations in another process"
 
     async def release(self) -> Understood | None:
         """Ends the permit. Returns what the cluster understood of the answer, if there was one that needed reading."""
