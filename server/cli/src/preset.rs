@@ -2,6 +2,7 @@
 
 mod json;
 mod reading;
+mod routes;
 mod text;
 
 use std::{

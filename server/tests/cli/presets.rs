@@ -62,6 +62,13 @@ fn presets_are_listed_and_shown() {
     let shown = preset(&["show", "hubspot", "--output", "json"]).json();
     assert_eq!(shown["plan"]["name"], "starter");
     assert_eq!(shown["resource"]["limits"][0]["sliding_window"]["amount"], 100);
+    assert_eq!(shown["origin"], "https://api.hubapi.com");
+    assert_eq!(shown["routes"][0]["path"][0], "/crm/**/search");
+    assert_eq!(shown["routes"][0]["operation"], "search");
+    preset(&["show", "slack"])
+        .expect(0, "origin      https://slack.com")
+        .expect(0, "{body.channel} or {query.channel}")
+        .expect(0, "tier-3/{method}");
     preset(&["show", "hubspt"])
         .expect(5, "did you mean `hubspot`?")
         .expect(5, "tollgate preset list")

@@ -55,6 +55,7 @@ pub mod preset;
 mod profile;
 mod read;
 mod report;
+pub mod route;
 mod scope;
 mod time;
 

@@ -7,7 +7,7 @@ use tollgate_vendors::{
     preset::{Plan, Preset, Presets},
 };
 
-use super::{super::output::seconds, text::gives};
+use super::{super::output::seconds, routes, text::gives};
 
 pub fn list(presets: &Presets) -> Value {
     let each = |preset: &Preset| {
@@ -59,6 +59,8 @@ pub fn show(preset: &Preset, of: &Plan) -> Value {
             "cost": operation.cost,
             "records": operation.records,
         })).collect::<Vec<_>>(),
+        "origin": preset.origin.as_ref().map(ToString::to_string),
+        "routes": preset.routes.iter().map(routes::json).collect::<Vec<_>>(),
         "code_at": preset.code_at.first(),
         "codes_at": preset.code_at,
         "limited": profile.signs.iter().map(sign).collect::<Vec<_>>(),

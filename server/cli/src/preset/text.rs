@@ -8,9 +8,12 @@ use tollgate_vendors::{
     preset::{Plan, Preset, Presets},
 };
 
-use super::super::{
-    duration::human,
-    table::{table, thousands},
+use super::{
+    super::{
+        duration::human,
+        table::{table, thousands},
+    },
+    routes,
 };
 
 pub fn list(presets: &Presets) -> String {
@@ -42,6 +45,7 @@ pub fn show(preset: &Preset, plan: &Plan) -> String {
         },
         format!("confidence  {}", provenance.confidence),
     ];
+    lines.extend(preset.origin.iter().map(|origin| format!("origin      {origin}")));
     lines.extend(preset.notes.iter().map(|note| format!("note        {note}")));
     lines.extend(preset.parameters.iter().map(|parameter| {
         let default = parameter.default;
@@ -59,6 +63,7 @@ pub fn show(preset: &Preset, plan: &Plan) -> String {
     text += &commented("Operations; a call that states no cost is counted with this one", operations(plan));
     text += &commented("Limited", signs(preset));
     text += &commented("Headers", headers(preset));
+    text += &commented("Routes of the proxy; the first that matches counts", routes::text(&preset.routes));
     text
 }
 

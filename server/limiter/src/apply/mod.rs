@@ -31,7 +31,7 @@ mod known_operations;
 mod last_entry;
 mod monitoring;
 mod obstacle;
-pub(crate) mod operations;
+pub mod operations;
 mod queue_view;
 mod refusal;
 mod release;

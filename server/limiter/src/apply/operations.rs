@@ -22,8 +22,9 @@ pub(crate) fn cost(resource: &Resource, acquire: &Acquire) -> u64 {
     known.find(|known| matches(known.operation.as_str(), operation)).map_or(1, |known| known.cost)
 }
 
-/// Up to the first wildcard there is only one way, and most patterns end there, or with it.
-pub(super) fn matches(pattern: &str, text: &str) -> bool {
+/// Whether a pattern stands for a text.
+pub fn matches(pattern: &str, text: &str) -> bool {
+    // Up to the first wildcard there is only one way, and most patterns end there, or with it.
     let literal = pattern.bytes().position(|b| b == b'*' || b == b'?').unwrap_or(pattern.len());
     let (literal, pattern) = pattern.split_at(literal);
     let Some(text) = text.strip_prefix(literal) else { return false };

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, slice};
 
-use crate::HeaderMeaning;
+use crate::{HeaderMeaning, route::Route};
 use tollgate_definitions::{
     message::definition,
     toml_reader::{Fault, unknown},
 };
-use tollgate_limiter::{LimitName, MAX_AMOUNT, ResourceName};
+use tollgate_limiter::{LimitName, MAX_AMOUNT, ResourceName, apply::operations::matches};
 
 use super::{Operation, Plan, Preset, expand::window};
 
@@ -45,7 +45,35 @@ pub fn check(preset: &Preset, lines: &[usize]) -> Vec<Fault> {
             fault(Some(*line), &format!("plan {}", plan.name), problem);
         }
     }
+    for (index, route) in preset.routes.iter().enumerate() {
+        for (key, problem) in route_problems(preset, route) {
+            fault(Some(route.line), &format!("route[{index}].{key}"), problem);
+        }
+    }
     faults
+}
+
+/// The operations and the dimension of a route that no plan knows: a misspelt one would escape its limit.
+fn route_problems(preset: &Preset, route: &Route) -> Vec<(&'static str, String)> {
+    let limits = || preset.plans.iter().flat_map(|plan| &plan.limits);
+    let listed = preset.plans.iter().flat_map(|plan| &plan.operations).map(|operation| &operation.name);
+    let patterns = listed.chain(limits().flat_map(|limit| &limit.operations)).map(String::as_str);
+    // `**` matches every misspelling, too.
+    let patterns: BTreeSet<_> = patterns.filter(|pattern| *pattern != "**").collect();
+    let dimensions: BTreeSet<_> =
+        limits().map(|limit| limit.dimension.as_str()).filter(|name| !name.is_empty()).collect();
+    let problem = |name: &str, known: &BTreeSet<&str>| match known.is_empty() {
+        true => format!("nothing else in this file names `{name}`"),
+        false => unknown(name, known.iter().copied()),
+    };
+    let is_unknown = |operation: &String| !patterns.iter().any(|pattern| matches(pattern, operation));
+    let operation = route.operations().into_iter().find(is_unknown);
+    let dimension = route.settings.amount.as_ref().filter(|(name, _)| !dimensions.contains(name.as_str()));
+    let operation = operation.map(|name| ("operation", problem(&name, &patterns)));
+    operation
+        .into_iter()
+        .chain(dimension.map(|(name, _)| ("dimension", problem(name, &dimensions))))
+        .collect()
 }
 
 fn repeated<'n>(names: impl Iterator<Item = &'n String>) -> BTreeSet<&'n String> {

@@ -37,7 +37,8 @@
 //! A file also says which operations the limits distinguish, and what they cost where a request does not state its cost
 //! (`[[operation]]`, of all plans, or `[[plan.operation]]`). Where every limit is on operations, resources report the others. And it
 //! describes the vendor's responses: `[[header]]` and `[[limited]]` become a [`Profile`]; see `profile.rs`. `code_at` says where in a JSON
-//! body error codes and messages are: one place, or a list of them.
+//! body error codes and messages are: one place, or a list of them. `origin` and `[[route]]` are for the proxy: see
+//! [`crate::route`].
 
 mod check;
 mod expand;
@@ -49,7 +50,10 @@ mod read;
 
 use std::fmt;
 
-use crate::{Profile, RefusalPattern};
+use crate::{
+    Profile, RefusalPattern,
+    route::{Origin, Routes},
+};
 use jiff::civil::Date;
 use serde_json::Value;
 use tollgate_definitions::toml_reader::Fault;
@@ -71,6 +75,8 @@ pub struct Preset {
     pub vendor: String,
     /// For people.
     pub title: String,
+    /// Where the vendor's API is, unless that depends on the account or the product.
+    pub origin: Option<Origin>,
     /// The plan that is meant where none is named: the lowest that is paid for.
     pub default_plan: String,
     /// Notes, for people.
@@ -83,6 +89,8 @@ pub struct Preset {
     pub code_at: Vec<String>,
     /// How to read its responses.
     pub profile: Profile,
+    /// What calls through the proxy are to the limits.
+    pub routes: Routes,
     /// The file, as it was read.
     pub text: String,
 }

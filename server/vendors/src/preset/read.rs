@@ -13,6 +13,7 @@ use super::{
     plan_limits::{buckets, call_labels},
     profile::profile,
 };
+use crate::route;
 use tollgate_proto::v1;
 
 const EXAMPLE: &str = "`tollgate preset show --toml hubspot`";
@@ -39,7 +40,7 @@ pub fn read(text: &str) -> Result<Preset, FaultyPreset> {
 /// The preset, and the lines of its plans.
 fn preset<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>, text: &str) -> (Preset, Vec<usize>) {
     let shared = Shared {
-        provenance: origin(reader, root),
+        provenance: partial_provenance(reader, root),
         limits: {
             let sections = reader.sections(root, "limit");
             limits(reader, sections, Vec::new())
@@ -53,12 +54,14 @@ fn preset<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>, text: &str) -
     let mut preset = Preset {
         vendor: required(reader, root, "vendor"),
         title: required(reader, root, "title"),
+        origin: reader.text(root, "origin"),
         default_plan: required(reader, root, "default_plan"),
         notes: reader.texts(root, "notes").unwrap_or_default(),
         parameters: parameters.into_iter().map(|section| parameter(reader, section)).collect(),
         plans: plans.into_iter().map(|section| plan(reader, section, &shared)).collect(),
         code_at: code_at(reader, root),
         profile: profile(reader, root),
+        routes: route::read(reader, root),
         text: text.to_owned(),
     };
     preset.profile.buckets = buckets(&preset.plans);
@@ -81,23 +84,23 @@ fn code_at<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Vec<Strin
 
 /// What all plans share, unless they state otherwise.
 struct Shared {
-    provenance: Origin,
+    provenance: PartialProvenance,
     limits: Vec<v1::Limit>,
     dispatch_tolerance: Option<Duration>,
     operations: Vec<Operation>,
 }
 
 /// The parts of a [`Provenance`], each of which may be stated for all plans or for one.
-struct Origin {
+struct PartialProvenance {
     source: Option<String>,
     verified_on: Option<Date>,
     confidence: Option<Confidence>,
 }
 
-fn origin<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Origin {
+fn partial_provenance<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> PartialProvenance {
     let source = reader.text(section, "source");
     let confidence = reader.word(section, "confidence", &CONFIDENCES);
-    Origin {
+    PartialProvenance {
         // One that is there, but cannot be read, is a fault already, and not missing.
         source: source.or_else(|| section.has("source").then(String::new)),
         verified_on: reader.text(section, "verified_on"),
@@ -105,8 +108,12 @@ fn origin<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Origin 
     }
 }
 
-fn provenance<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, shared: &Origin) -> Provenance {
-    let own = origin(reader, section);
+fn provenance<'i>(
+    reader: &mut Reader<'i>,
+    section: &mut Section<'_, 'i>,
+    shared: &PartialProvenance,
+) -> Provenance {
+    let own = partial_provenance(reader, section);
     // The date of the shared source says nothing about a source of this plan's own.
     let shared_date = shared.verified_on.filter(|_| own.source.is_none());
     let verified_on = own.verified_on.or(shared_date);

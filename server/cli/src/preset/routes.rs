@@ -1,0 +1,90 @@
+//! The routes of a preset, for people and as JSON.
+
+use serde_json::{Value, json};
+use tollgate_vendors::route::{Condition, PRIORITIES, Route, Routes, Settings, USAGES};
+
+use super::super::{duration::human, output::seconds, table::table};
+
+/// A table shows the number of a condition's values if there are more than this. JSON and `--toml` show them all.
+const VALUES_SHOWN_MAX: usize = 4;
+
+pub fn text(routes: &Routes) -> Option<String> {
+    let row = |route: &Route, path: String| {
+        [
+            if route.methods.is_empty() { "any".to_owned() } else { texts(&route.methods).join(",") },
+            path,
+            route.only_if.as_ref().map(condition).unwrap_or_default(),
+            route.operation.as_ref().map(ToString::to_string).unwrap_or_default(),
+            texts(&route.subjects).join(" or "),
+            settings(&route.settings),
+        ]
+    };
+    let rows =
+        routes.iter().flat_map(|route| texts(&route.paths).into_iter().map(move |path| row(route, path)));
+    let rows: Vec<_> = rows.collect();
+    (!rows.is_empty())
+        .then(|| table(["METHOD", "PATH", "ONLY IF", "OPERATION", "SUBJECT", "SETTINGS"], &rows))
+}
+
+pub fn json(route: &Route) -> Value {
+    let settings = &route.settings;
+    json!({
+        "method": texts(&route.methods),
+        "path": texts(&route.paths),
+        "only_if": route.only_if.as_ref().map(|condition| json!({
+            "value": condition.value.to_string(),
+            "is": condition.is,
+            "at_least": condition.at_least,
+        })),
+        "operation": route.operation.as_ref().map(ToString::to_string),
+        "subject": texts(&route.subjects),
+        "cost": settings.cost.or(settings.amount.as_ref().map(|(_, amount)| *amount)),
+        "dimension": settings.amount.as_ref().map(|(dimension, _)| dimension),
+        "consumer": settings.consumer,
+        "priority": word(&PRIORITIES, settings.priority),
+        "max_wait_seconds": settings.max_wait.map(seconds),
+        "cache_seconds": settings.cache.map(seconds),
+        "shared": settings.shared,
+        "idempotent": settings.idempotent,
+        "usage": word(&USAGES, settings.usage),
+    })
+}
+
+fn condition(condition: &Condition) -> String {
+    let is = match condition.is.len() {
+        0 => None,
+        1..=VALUES_SHOWN_MAX => Some(condition.is.join(" or ")),
+        many => Some(format!("one of {many}")),
+    };
+    let tests: Vec<_> =
+        is.into_iter().chain(condition.at_least.map(|least| format!("at least {least}"))).collect();
+    format!(
+        "{} is {}",
+        condition.value,
+        if tests.is_empty() { "there".to_owned() } else { tests.join(" and ") }
+    )
+}
+
+fn settings(settings: &Settings) -> String {
+    let flag = |name: &str, value: Option<bool>| Some(format!("{}{name}", if value? { "" } else { "not " }));
+    let all = [
+        settings.cost.map(|cost| format!("cost {cost}")),
+        settings.amount.as_ref().map(|(dimension, amount)| format!("{dimension} {amount}")),
+        settings.consumer.as_ref().map(|consumer| format!("consumer {consumer}")),
+        word(&PRIORITIES, settings.priority).map(|priority| format!("priority {priority}")),
+        settings.max_wait.map(|wait| format!("max_wait {}", human(wait))),
+        settings.cache.map(|time| format!("cache {}", human(time))),
+        flag("shared", settings.shared),
+        flag("idempotent", settings.idempotent),
+        word(&USAGES, settings.usage).map(|usage| format!("usage {usage}")),
+    ];
+    all.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn word<T: PartialEq>(words: &[(&'static str, T)], value: Option<T>) -> Option<&'static str> {
+    words.iter().find(|(_, known)| Some(known) == value.as_ref()).map(|(word, _)| *word)
+}
+
+fn texts(items: &[impl ToString]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,207 @@
+//! Routes say what an HTTP call is to the limits: its operation, subject and cost. Presets have them, and so has the proxy's
+//! configuration.
+//!
+//! ```toml
+//! [[route]]
+//! method = ["GET", "POST"]
+//! path = "/api/{method}"
+//! only_if = { value = "{method}", is = ["users.list", "pins.list"] }
+//! operation = "tier-2/{method}"
+//! subject = ["{body.channel}", "{query.channel}"]
+//! ```
+//!
+//! **Invariant:** a caller cannot invent an operation. A route's operations are all made from the file's own words.
+//!
+//! **Invariant:** spellings that a vendor may accept for one path match the same route (`path.rs`), so none escapes a limit.
+
+mod origin;
+mod path;
+mod read;
+mod subject;
+mod template;
+
+use std::time::Duration;
+
+use http::Method;
+use tollgate_proto::v1::Priority;
+
+pub use self::{
+    origin::Origin,
+    path::PathPattern,
+    read::{PRIORITIES, USAGES, read},
+    subject::BODY_BYTES_MAX,
+    template::{Template, Variable},
+};
+use self::{path::Captures, subject::Subject};
+
+/// Routes in the order of their file. The first that matches a call counts.
+#[derive(Clone, Debug, Default)]
+pub struct Routes(Vec<Route>);
+
+/// Which calls are meant, and what they are.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// The line on which it begins in its file.
+    pub line: usize,
+    /// Empty: all methods. `GET` includes `HEAD`.
+    pub methods: Vec<Method>,
+    /// One of them has to match.
+    pub paths: Vec<PathPattern>,
+    /// What else has to hold.
+    pub only_if: Option<Condition>,
+    /// Its only variable is one whose values `only_if` lists.
+    pub operation: Option<Template>,
+    /// The first for which the call has a value counts.
+    pub subjects: Vec<Template>,
+    /// What is the same for all its calls.
+    pub settings: Settings,
+}
+
+/// A test of a path segment or a query parameter. It fails if the call has no such value.
+#[derive(Clone, Debug)]
+pub struct Condition {
+    /// What is tested.
+    pub value: Variable,
+    /// The allowed values, in any letter case. Empty: all.
+    pub is: Vec<String>,
+    /// The least number that is allowed.
+    pub at_least: Option<u64>,
+}
+
+/// What a route says about all its calls. `None` leaves a setting open.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// The cost on limits without a dimension.
+    pub cost: Option<u64>,
+    /// A dimension, and the cost on its limits.
+    pub amount: Option<(String, u64)>,
+    /// As `AcquirePermitRequest.consumer`.
+    pub consumer: Option<String>,
+    /// As `AcquirePermitRequest.priority`.
+    pub priority: Option<Priority>,
+    /// How long a call may wait for its turn.
+    pub max_wait: Option<Duration>,
+    /// How long answers are kept.
+    pub cache: Option<Duration>,
+    /// Whether callers with different credentials get the same cached answers.
+    pub shared: Option<bool>,
+    /// Whether a call may be repeated, whatever its method.
+    pub idempotent: Option<bool>,
+    /// The form in which answers report LLM tokens.
+    pub usage: Option<Usage>,
+}
+
+/// A form in which answers report LLM tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// That of OpenAI's chat completions, responses and embeddings.
+    OpenAi,
+    /// That of Anthropic's messages.
+    Anthropic,
+}
+
+/// What routes say about one call. The default says nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Match {
+    /// One of [`Route::operations`].
+    pub operation: Option<String>,
+    /// Those of the route.
+    pub settings: Settings,
+    subject: Option<Subject>,
+}
+
+impl Routes {
+    /// What the first matching route says. `path` and `query` are as they were sent, without the `?`.
+    pub fn find(&self, method: &Method, path: &str, query: &str) -> Match {
+        if self.0.is_empty() {
+            return Match::default();
+        }
+        let path = path::decode(path);
+        let segments = path::segments(&path);
+        let routes = self.0.iter().filter(|route| route.allows(method));
+        let mut paths = routes.flat_map(|route| route.paths.iter().map(move |path| (route, path)));
+        paths.find_map(|(route, path)| route.apply(&path.captures(&segments)?, query)).unwrap_or_default()
+    }
+
+    /// All, in their order.
+    pub fn iter(&self) -> impl Iterator<Item = &Route> {
+        self.0.iter()
+    }
+}
+
+impl Route {
+    /// All operations that its calls can have.
+    pub fn operations(&self) -> Vec<String> {
+        match (&self.operation, &self.only_if) {
+            (Some(operation), Some(condition)) if operation.variable().is_some() => {
+                condition.is.iter().map(|value| operation.fill(value)).collect()
+            }
+            (operation, _) => operation.iter().map(|operation| operation.fill("")).collect(),
+        }
+    }
+
+    fn allows(&self, method: &Method) -> bool {
+        let is_meant = |known: &Method| {
+            known.as_str().eq_ignore_ascii_case(method.as_str())
+                || (known == Method::GET && method == Method::HEAD)
+        };
+        self.methods.is_empty() || self.methods.iter().any(is_meant)
+    }
+
+    fn apply(&self, captures: &Captures<'_>, query: &str) -> Option<Match> {
+        let listed = match &self.only_if {
+            Some(condition) => condition.accept(&condition.value.find(captures, query)?)?,
+            None => "",
+        };
+        Some(Match {
+            operation: self.operation.as_ref().map(|operation| operation.fill(listed)),
+            settings: self.settings.clone(),
+            subject: (!self.subjects.is_empty()).then(|| Subject::new(&self.subjects, captures, query)),
+        })
+    }
+}
+
+impl Condition {
+    /// If the value passes: its spelling in the list, or nothing if there is no list.
+    fn accept(&self, value: &str) -> Option<&str> {
+        if self.at_least.is_some_and(|least| !value.trim().parse().is_ok_and(|number: u64| number >= least)) {
+            return None;
+        }
+        let listed = self.is.iter().find(|listed| listed.eq_ignore_ascii_case(value));
+        listed.map(String::as_str).or(self.is.is_empty().then_some(""))
+    }
+}
+
+impl Match {
+    /// Takes what this match leaves open from `base`. So a user's route that only caches keeps the preset's operation.
+    pub fn over(self, base: Match) -> Match {
+        let (own, other) = (self.settings, base.settings);
+        let settings = Settings {
+            cost: own.cost.or(other.cost),
+            amount: own.amount.or(other.amount),
+            consumer: own.consumer.or(other.consumer),
+            priority: own.priority.or(other.priority),
+            max_wait: own.max_wait.or(other.max_wait),
+            cache: own.cache.or(other.cache),
+            shared: own.shared.or(other.shared),
+            idempotent: own.idempotent.or(other.idempotent),
+            usage: own.usage.or(other.usage),
+        };
+        Match {
+            operation: self.operation.or(base.operation),
+            settings,
+            subject: self.subject.or(base.subject),
+        }
+    }
+
+    /// Whether the subject may be in the body.
+    pub fn needs_body(&self) -> bool {
+        self.subject.as_ref().is_some_and(Subject::needs_body)
+    }
+
+    /// The subject, if the route has one: a valid label, and `unknown` if the call does not hold it. `body` is JSON or a form,
+    /// and may be empty.
+    pub fn subject(&self, body: &[u8]) -> Option<String> {
+        self.subject.as_ref().map(|subject| subject.resolve(body))
+    }
+}

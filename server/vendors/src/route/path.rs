@@ -1,0 +1,140 @@
+//! Matches paths as the most tolerant vendor would read them.
+//!
+//! Letter case, percent-encoding, empty segments, `.`, `..` and `;parameters` make no difference. A strict vendor answers 404 to
+//! such a spelling, which wastes one permit. If a tolerant vendor accepted a spelling that no route matched, the call would
+//! escape its limit.
+
+use std::{borrow::Cow, fmt, str::FromStr};
+
+use percent_encoding::percent_decode_str;
+
+/// Names, and the segments that they stand for.
+pub(super) type Captures<'a> = Vec<(&'a str, &'a str)>;
+
+/// A path in which `*` stands for a segment or a part of one, `{name}` captures a segment, and `**` stands for any number of
+/// segments, also for none.
+#[derive(Clone, Debug)]
+pub struct PathPattern {
+    text: String,
+    /// The segments before `**`, or all.
+    head: Vec<Segment>,
+    /// The segments after `**`, if the pattern has it.
+    tail: Option<Vec<Segment>>,
+}
+
+#[derive(Clone, Debug)]
+enum Segment {
+    Literal(String),
+    Wildcard { prefix: String, suffix: String },
+    Capture(String),
+}
+
+pub(super) fn decode(path: &str) -> Cow<'_, str> {
+    percent_decode_str(path).decode_utf8_lossy()
+}
+
+pub(super) fn segments(decoded: &str) -> Vec<&str> {
+    let mut segments = Vec::new();
+    for segment in decoded.split(['/', '\\']) {
+        match segment.split(';').next().unwrap_or_default().trim() {
+            "" | "." => {}
+            ".." => segments.truncate(segments.len().saturating_sub(1)),
+            segment => segments.push(segment),
+        }
+    }
+    segments
+}
+
+impl PathPattern {
+    /// The captured segments, if the path matches.
+    pub(super) fn captures<'a>(&'a self, path: &[&'a str]) -> Option<Captures<'a>> {
+        let tail = self.tail.as_deref().unwrap_or_default();
+        let skipped = path.len().checked_sub(self.head.len() + tail.len())?;
+        if skipped > 0 && self.tail.is_none() {
+            return None;
+        }
+        let pairs = self.head.iter().zip(path).chain(tail.iter().zip(&path[self.head.len() + skipped..]));
+        let capture = |(segment, text): (&'a Segment, &&'a str)| Some((segment.name()?, *text));
+        pairs
+            .clone()
+            .all(|(segment, text)| segment.matches(text))
+            .then(|| pairs.filter_map(capture).collect())
+    }
+
+    /// The names that it captures.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.head.iter().chain(self.tail.iter().flatten()).filter_map(Segment::name)
+    }
+}
+
+impl Segment {
+    fn name(&self) -> Option<&str> {
+        match self {
+            Segment::Capture(name) => Some(name),
+            Segment::Literal(_) | Segment::Wildcard { .. } => None,
+        }
+    }
+
+    fn matches(&self, text: &str) -> bool {
+        match self {
+            Segment::Literal(literal) => literal.eq_ignore_ascii_case(text),
+            Segment::Capture(_) => true,
+            Segment::Wildcard { prefix, suffix } => {
+                let text = text.as_bytes();
+                text.len() >= prefix.len() + suffix.len()
+                    && text[..prefix.len()].eq_ignore_ascii_case(prefix.as_bytes())
+                    && text[text.len() - suffix.len()..].eq_ignore_ascii_case(suffix.as_bytes())
+            }
+        }
+    }
+
+    fn parse(text: &str) -> Result<Segment, String> {
+        let name = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        if let Some(name) = name.filter(|name| is_name(name)) {
+            return Ok(Segment::Capture(name.to_owned()));
+        }
+        if text.contains(['{', '}']) {
+            return Err(format!(
+                "`{text}`: a capture is a whole segment of letters, digits and '_', such as {{id}}"
+            ));
+        }
+        match text.split_once('*') {
+            None => Ok(Segment::Literal(text.to_owned())),
+            Some((_, suffix)) if suffix.contains('*') => {
+                Err(format!("`{text}`: a segment can have one `*`, and a path one segment `**`"))
+            }
+            Some((prefix, suffix)) => Ok(Segment::Wildcard { prefix: prefix.into(), suffix: suffix.into() }),
+        }
+    }
+}
+
+pub(super) fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+impl FromStr for PathPattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<PathPattern, String> {
+        if !text.starts_with('/') {
+            return Err(format!("`{text}` must begin with '/', as in /v1/contacts/*"));
+        }
+        if text.contains(['?', '#']) {
+            return Err(format!("`{text}` must not have a query: test a parameter with `only_if`"));
+        }
+        let decoded = decode(text);
+        let all = segments(&decoded);
+        let parse = |part: &[&str]| part.iter().copied().map(Segment::parse).collect::<Result<Vec<_>, _>>();
+        let (head, tail) = match all.iter().position(|segment| *segment == "**") {
+            Some(at) => (parse(&all[..at])?, Some(parse(&all[at + 1..])?)),
+            None => (parse(&all)?, None),
+        };
+        Ok(PathPattern { text: text.to_owned(), head, tail })
+    }
+}
+
+impl fmt::Display for PathPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

@@ -1,0 +1,149 @@
+//! Reads `[[route]]` tables.
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use http::Method;
+use tollgate_definitions::{
+    file::limit::span,
+    toml_reader::{Reader, Section, unknown},
+};
+use tollgate_limiter::{Dimension, Label, MAX_AMOUNT};
+use tollgate_proto::v1::Priority;
+
+use super::{Condition, Route, Routes, Settings, Template, Usage, Variable};
+
+/// The words for priorities.
+pub const PRIORITIES: [(&str, Priority); 3] =
+    [("high", Priority::High), ("medium", Priority::Medium), ("low", Priority::Low)];
+
+/// The words for the forms of LLM usage.
+pub const USAGES: [(&str, Usage); 2] = [("openai", Usage::OpenAi), ("anthropic", Usage::Anthropic)];
+
+const METHODS: [&str; 8] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "QUERY"];
+
+/// The bound of `AcquirePermitRequest.max_wait`.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
+
+/// Reads the `[[route]]` tables of a section. The reader collects what is wrong with them.
+pub fn read<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Routes {
+    let sections = reader.sections(section, "route");
+    Routes(sections.into_iter().map(|section| route(reader, section)).collect())
+}
+
+fn route<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Route {
+    if !section.has("path") {
+        reader.reject(&section, "path", "is required, such as \"/v1/contacts/*\"; \"/**\" matches all");
+    }
+    let methods: Vec<KnownMethod> = one_or_more(reader, &mut section, "method");
+    let route = Route {
+        line: section.line(reader),
+        methods: methods.into_iter().map(|method| method.0).collect(),
+        paths: one_or_more(reader, &mut section, "path"),
+        only_if: condition(reader, &mut section),
+        operation: reader.text(&mut section, "operation"),
+        subjects: one_or_more(reader, &mut section, "subject"),
+        settings: settings(reader, &mut section),
+    };
+    for (key, problem) in problems(&route) {
+        reader.reject(&section, key, problem);
+    }
+    reader.finish(section);
+    route
+}
+
+fn condition<'i>(reader: &mut Reader<'i>, route: &mut Section<'_, 'i>) -> Option<Condition> {
+    let mut section = reader.section(route, "only_if")?;
+    let value = reader.text(&mut section, "value");
+    if !section.has("value") || matches!(value, Some(Variable::Body(_))) {
+        reader.reject(
+            &section,
+            "value",
+            "must be a capture such as \"{id}\" or a parameter such as \"{query.page}\"",
+        );
+    }
+    let (is, at_least) = (one_or_more(reader, &mut section, "is"), reader.integer(&mut section, "at_least"));
+    reader.finish(section);
+    Some(Condition { value: value?, is, at_least })
+}
+
+fn settings<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Settings {
+    let cost: Option<u64> = reader.integer(section, "cost");
+    let dimension: Option<String> = reader.text(section, "dimension");
+    if let Some(cost) = cost.filter(|cost| !(1..=MAX_AMOUNT).contains(cost)) {
+        reader.reject(section, "cost", format_args!("must be 1 to {MAX_AMOUNT}, not {cost}"));
+    }
+    if dimension.is_some() && !section.has("cost") {
+        reader.reject(section, "cost", "is required with `dimension`");
+    }
+    Settings {
+        cost: cost.filter(|_| dimension.is_none()),
+        amount: dimension.zip(cost),
+        consumer: reader.text(section, "consumer"),
+        priority: reader.word(section, "priority", &PRIORITIES),
+        max_wait: span(reader, section, "max_wait").and_then(|wait| wait.try_into().ok()),
+        cache: span(reader, section, "cache").and_then(|time| time.try_into().ok()),
+        shared: reader.boolean(section, "shared"),
+        idempotent: reader.boolean(section, "idempotent"),
+        usage: reader.word(section, "usage", &USAGES),
+    }
+}
+
+/// Keys, and what is wrong with their values.
+fn problems(route: &Route) -> Vec<(&'static str, String)> {
+    let (mut problems, settings) = (Vec::new(), &route.settings);
+    let in_operation = route.operation.as_ref().and_then(Template::variable);
+    let listed = route.only_if.as_ref().filter(|condition| !condition.is.is_empty());
+    if let Some(value) = in_operation.filter(|value| listed.is_none_or(|listed| listed.value != **value)) {
+        let cure = format!("only_if = {{ value = \"{value}\", is = [\"…\"] }}");
+        problems.push(("operation", format!("callers could invent operations: list the values with {cure}")));
+    }
+    let variables = route.subjects.iter().filter_map(Template::variable).map(|value| ("subject", value));
+    for (key, value) in variables.chain(route.only_if.iter().map(|condition| ("only_if", &condition.value))) {
+        let Variable::Path(name) = value else { continue };
+        let without = route.paths.iter().filter(|path| !path.names().any(|captured| captured == name));
+        problems.extend(without.map(|path| (key, format!("the path {path} does not capture {value}"))));
+    }
+    let labels = route.operations().into_iter().map(|operation| ("operation", operation));
+    let labels = labels.chain(route.subjects.iter().map(|subject| ("subject", subject.to_string())));
+    for (key, label) in labels.chain(settings.consumer.clone().map(|consumer| ("consumer", consumer))) {
+        problems.extend(Label::new(&label).err().map(|problem| (key, problem.to_string())));
+    }
+    if let Some(Err(problem)) = settings.amount.as_ref().map(|(dimension, _)| Dimension::new(dimension)) {
+        problems.push(("dimension", problem.to_string()));
+    }
+    if settings.max_wait.is_some_and(|wait| wait > WAIT_MAX) {
+        problems.push(("max_wait", "must be at most 1h".to_owned()));
+    }
+    problems
+}
+
+/// A string, or a list of them that is not empty.
+fn one_or_more<'i, T>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Vec<T>
+where
+    T: FromStr<Err: fmt::Display>,
+{
+    if !section.has_list(key) {
+        return reader.text(section, key).into_iter().collect();
+    }
+    let texts = reader.texts(section, key).unwrap_or_default();
+    if texts.is_empty() {
+        reader.reject(section, key, "must list at least one string");
+    }
+    texts
+        .iter()
+        .filter_map(|text| text.parse().map_err(|why| reader.reject(section, key, why)).ok())
+        .collect()
+}
+
+/// HTTP allows any word as a method, so a misspelt one would silently match nothing.
+struct KnownMethod(Method);
+
+impl FromStr for KnownMethod {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<KnownMethod, String> {
+        let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(text));
+        let method = known.and_then(|known| known.parse().ok());
+        method.map(KnownMethod).ok_or_else(|| unknown(text, METHODS.into_iter()))
+    }
+}

@@ -1,0 +1,74 @@
+//! Finds the subject of a call, which may be in a body that has not been read yet.
+
+use serde_json::Value;
+use tollgate_limiter::Label;
+
+use super::{Template, Variable, path::Captures, template::form_field};
+
+/// Larger bodies are not parsed. A Slack message of 40,000 characters fits, even if each is escaped.
+pub const BODY_BYTES_MAX: usize = 256 << 10;
+
+/// Limits by subject refuse a request without one. So calls whose subject cannot be found share this one.
+const UNKNOWN: &str = "unknown";
+
+/// What is known of a subject before the body is read.
+#[derive(Clone, Debug)]
+pub(super) struct Subject {
+    /// The templates that need the body, and come before `otherwise` in the route.
+    in_body: Vec<Template>,
+    otherwise: Option<String>,
+}
+
+impl Subject {
+    pub fn new(templates: &[Template], captures: &Captures<'_>, query: &str) -> Subject {
+        let mut subject = Subject { in_body: Vec::new(), otherwise: None };
+        for template in templates {
+            match template.variable() {
+                Some(Variable::Body(_)) => subject.in_body.push(template.clone()),
+                Some(variable) => {
+                    subject.otherwise =
+                        variable.find(captures, query).and_then(|value| label(template, &value));
+                }
+                None => subject.otherwise = Some(template.fill("")),
+            }
+            if subject.otherwise.is_some() {
+                break;
+            }
+        }
+        subject
+    }
+
+    pub fn needs_body(&self) -> bool {
+        !self.in_body.is_empty()
+    }
+
+    pub fn resolve(&self, body: &[u8]) -> String {
+        let found = self.in_body.iter().find_map(|template| match template.variable()? {
+            Variable::Body(name) => label(template, &body_field(body, name)?),
+            Variable::Path(_) | Variable::Query(_) => None,
+        });
+        found.or_else(|| self.otherwise.clone()).unwrap_or_else(|| UNKNOWN.to_owned())
+    }
+}
+
+fn body_field(body: &[u8], name: &str) -> Option<String> {
+    if body.len() > BODY_BYTES_MAX {
+        return None;
+    }
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
+    if !body.starts_with(b"{") {
+        return form_field(body, name).map(Into::into);
+    }
+    match serde_json::from_slice::<Value>(body).ok()?.get(name)? {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// An email address names one mailbox in any letter case. Other ids may depend on their case.
+fn label(template: &Template, value: &str) -> Option<String> {
+    let value = Some(value.trim()).filter(|value| !value.is_empty())?;
+    let text = if value.contains('@') { template.fill(&value.to_lowercase()) } else { template.fill(value) };
+    Label::new(&text).is_ok().then_some(text)
+}

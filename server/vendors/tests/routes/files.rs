@@ -1,0 +1,98 @@
+use std::time::Duration;
+
+use tollgate_proto::v1::Priority;
+use tollgate_vendors::{
+    preset::{Preset, read},
+    route::{Origin, Settings, Usage},
+};
+
+use super::{at, find};
+
+const EXAMPLE: &str = include_str!("../../../../deploy/preset.example.toml");
+
+fn with_route(lines: &str) -> Result<Preset, String> {
+    read(&format!("{EXAMPLE}\n[[route]]\n{lines}")).map_err(|faulty| faulty.to_string())
+}
+
+#[test]
+fn the_example_has_every_setting() {
+    let found = find(&read(EXAMPLE).unwrap().routes, "POST /v1/teams/blue/people?mode=filter");
+    let settings = Settings {
+        cost: Some(2),
+        amount: None,
+        consumer: Some("lookups".to_owned()),
+        priority: Some(Priority::High),
+        max_wait: Some(Duration::from_secs(30)),
+        cache: Some(Duration::from_secs(600)),
+        shared: Some(false),
+        idempotent: Some(true),
+        usage: Some(Usage::OpenAi),
+    };
+    assert_eq!(found.settings, settings);
+    assert_eq!((found.operation.as_deref(), found.subject(b"").as_deref()), (Some("search"), Some("blue")));
+}
+
+#[test]
+fn a_route_that_only_caches_keeps_the_operation_of_the_preset() {
+    let own = with_route("path = '/crm/**'\ncache = '7d'\nidempotent = false").unwrap().routes;
+    let call = "POST /crm/v3/objects/companies/search";
+    let found = find(&own, call).over(at("hubspot", call));
+    assert_eq!(found.operation.as_deref(), Some("search"));
+    assert_eq!(found.settings.cache, Some(Duration::from_secs(7 * 86_400)));
+    assert_eq!(found.settings.idempotent, Some(false));
+}
+
+#[test]
+fn a_wrong_route_is_refused_with_its_key() {
+    for (lines, expected) in [
+        ("method = 'GET'", "route[1].path: is required"),
+        ("path = []", "path: must list at least one"),
+        ("path = 'v1/a'", "must begin with '/'"),
+        ("path = '/a?b=1'", "must not have a query"),
+        ("path = '/**/a/**'", "one segment `**`"),
+        ("path = '/{id}.json'", "a capture is a whole segment"),
+        ("path = '/a'\nmethod = 'POTS'", "did you mean `POST`?"),
+        ("path = '/a'\noperation = 'serach'", "route[1].operation"),
+        ("path = '/a'\noperation = 'serach'", "did you mean `search`?"),
+        ("path = '/{a}'\noperation = 'search/{a}'", "callers could invent operations"),
+        (
+            "path = '/{a}'\noperation = '{a}'\nonly_if = { value = '{a}', is = ['search', 'other'] }",
+            "`other`",
+        ),
+        ("path = ['/{a}', '/b']\nsubject = '{a}'", "subject: the path /b does not capture {a}"),
+        ("path = '/a'\nsubject = '{header.a}'", "must be one of {NAME}"),
+        ("path = '/a'\nsubject = '}'", "must be one of {NAME}"),
+        ("path = '/a'\nonly_if = { value = '{body.a}' }", "only_if.value: must be a capture"),
+        ("path = '/a'\ncost = 0", "cost: must be 1 to"),
+        ("path = '/a'\ndimension = 'points'", "cost: is required with `dimension`"),
+        (
+            "path = '/a'\ncost = 1\ndimension = 'points'",
+            "dimension: nothing else in this file names `points`",
+        ),
+        ("path = '/a'\nconsumer = \"a\\nb\"", "consumer: must not contain control characters"),
+        ("path = '/a'\nmax_wait = '2h'", "max_wait: must be at most 1h"),
+        ("path = '/a'\ncahce = '1h'", "did you mean `cache`?"),
+    ] {
+        let error = with_route(lines).map(drop).unwrap_err();
+        assert!(error.contains(expected), "{lines}: {error}");
+    }
+}
+
+#[test]
+fn an_origin_is_a_scheme_a_host_and_a_port() {
+    let parse = |text: &str| text.parse::<Origin>().map(|origin| origin.to_string());
+    assert_eq!(parse("HTTPS://Api.Example.com/").unwrap(), "https://api.example.com");
+    assert_eq!(parse("http://[::1]:9000").unwrap(), "http://[::1]:9000");
+    for (text, expected) in [
+        ("api.example.com", "must begin with https://"),
+        ("ftp://example.com", "must begin with https://"),
+        ("https://example.com/v1", "must end after the host"),
+        ("https://example.com?a", "must end after the host"),
+        ("https://example.com:70000", "a port of 1 to 65535"),
+        ("https://me:secret@example.com", "must not hold a user"),
+        ("", "is not a URL"),
+    ] {
+        let error = parse(text).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("secret"), "{text}: {error}");
+    }
+}

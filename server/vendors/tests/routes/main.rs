@@ -1,0 +1,23 @@
+//! Routes: how they are read, what they match, and what those of the built-in presets say about real calls.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+mod files;
+mod matching;
+mod vendors;
+
+use tollgate_vendors::{
+    preset::Presets,
+    route::{Match, Routes},
+};
+
+/// `call` is a method and a target, such as `GET /v1/contacts?page=2`.
+fn find(routes: &Routes, call: &str) -> Match {
+    let (method, target) = call.split_once(' ').unwrap();
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    routes.find(&method.parse().unwrap(), path, query)
+}
+
+fn at(vendor: &str, call: &str) -> Match {
+    find(&Presets::embedded().select(vendor).unwrap().0.routes, call)
+}

@@ -1,0 +1,72 @@
+use http::Method;
+use proptest::prelude::*;
+use tollgate_limiter::Label;
+use tollgate_vendors::{preset::Presets, route::BODY_BYTES_MAX};
+
+use super::at;
+
+#[test]
+fn no_spelling_of_a_path_escapes_its_limit() {
+    for call in [
+        "POST /crm/v3/objects/contacts/search/",
+        "POST //crm/v3//objects/contacts///search",
+        "POST /CRM/v3/objects/contacts/Search",
+        "POST /crm/v3/objects/contacts/%73earch",
+        "POST /crm/v3/objects/contacts%2Fsearch",
+        "POST /crm/v3/objects/contacts/search;a=b",
+        "POST /crm/v3/objects/contacts/search/.",
+        "POST /../cms/%2e%2e/crm/v3/objects/contacts/search/a/..",
+        "post /crm/v3/objects/contacts/search?a=/b",
+    ] {
+        assert_eq!(at("hubspot", call).operation.as_deref(), Some("search"), "{call}");
+    }
+    for call in
+        ["GET /crm/v3/objects/contacts/search", "POST /crm/v3/objects/research", "POST /search", "POST /"]
+    {
+        assert_eq!(at("hubspot", call).operation, None, "{call}");
+    }
+    assert_eq!(at("github", "HEAD /search/issues").operation.as_deref(), Some("search"));
+}
+
+#[test]
+fn an_operation_is_spelt_as_in_the_file() {
+    assert_eq!(at("slack", "GET /api/USERS.lookupbyemail").operation.unwrap(), "tier-3/users.lookupByEmail");
+    assert_eq!(at("slack", "GET /api/made.up").operation.unwrap(), "tier-2/other");
+}
+
+#[test]
+fn a_subject_comes_from_json_a_form_or_the_query() {
+    let message = at("slack", "POST /api/chat.postMessage?channel=%23query");
+    assert!(message.needs_body());
+    let large = format!("channel=C1&text={}", "a".repeat(BODY_BYTES_MAX));
+    for (body, expected) in [
+        (r#"{"blocks": [{"channel": "C2"}], "channel": "C1"}"#, "C1"),
+        ("\u{feff} {\"channel\": 7}", "7"),
+        ("text=a%26b&channel=%23form", "#form"),
+        (r#"{"channel": "a\nb"}"#, "#query"),
+        (r#"{"channel": "#, "#query"),
+        (large.as_str(), "#query"),
+    ] {
+        assert_eq!(message.subject(body.as_bytes()).unwrap(), expected);
+    }
+    assert_eq!(at("slack", "POST /api/chat.postMessage").subject(b"").unwrap(), "unknown");
+    assert!(!at("airtable", "GET /v0/appA/People").needs_body());
+}
+
+proptest! {
+    #[test]
+    fn any_call_has_a_listed_operation_and_a_valid_subject(
+        start in prop::sample::select(vec!["", "/api/", "/api/chat.postMessage/", "/v0/", "/gmail/v1/users/", "/admin/api/"]),
+        rest in "(%[0-9a-f]{2}|[/.;%]|\\PC{1,80}){0,6}",
+        query in "(channel=)?\\PC{0,300}",
+        body: Vec<u8>,
+    ) {
+        for preset in Presets::embedded().iter() {
+            let found = preset.routes.find(&Method::POST, &format!("{start}{rest}"), &query);
+            if let Some(operation) = &found.operation {
+                prop_assert!(preset.routes.iter().any(|route| route.operations().contains(operation)));
+            }
+            prop_assert!(found.subject(&body).is_none_or(|subject| !subject.is_empty() && Label::new(&subject).is_ok()));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+use tollgate_proto::v1::Scope;
+use tollgate_vendors::{preset::Presets, route::Usage};
+
+use super::at;
+
+/// Vendor, method, target, operation and subject; `-` for none.
+const CALLS: &str = "
+    hubspot POST /crm/v3/objects/contacts/batch/upsert batch -
+    hubspot POST /crm/v4/associations/contacts/companies/batch/labels/archive batch -
+    hubspot GET /crm/v3/objects/contacts - -
+    salesforce GET /services/data/v59.0/query/?q=SELECT query -
+    salesforce GET /services/data/v59.0/queryAll/01g-2000 query -
+    salesforce POST /services/data/v59.0/composite composite -
+    salesforce PUT /services/data/v59.0/jobs/ingest/750/batches bulk -
+    salesforce GET /services/async/59.0/job/750/batch - -
+    github GET /search/code?q=a search/code -
+    github GET /search/issues?q=a search -
+    github POST /graphql graphql -
+    github POST /repos/acme/site/issues/1/comments create -
+    github GET /repos/acme/search/issues - -
+    slack POST /api/conversations.history tier-3/conversations.history -
+    slack POST /api/apps.connections.open tier-1/apps.connections.open -
+    slack GET /api/users.info tier-4/users.info -
+    slack GET /api/chat.postMessage?channel=C1 message C1
+    google GET /gmail/v1/users/Jane%40acme.example/messages/1?format=METADATA gmail/get/metadata jane@acme.example
+    google GET /gmail/v1/users/me/messages/1?format=raw gmail/get me
+    google POST /upload/gmail/v1/users/me/messages/send gmail/send me
+    google POST /gmail/v1/users/jane/watch - jane
+    google POST /v4/spreadsheets/1/values:batchGetByDataFilter read me
+    google POST /v4/spreadsheets/1/values/A1:append write me
+    google GET /drive/v3/files/1 drive/get me
+    google GET /drive/v3/files/1?alt=media - me
+    airtable GET /v0/meta/bases/appA/tables - appA
+    airtable PATCH /v0/appA/People - appA
+    apollo POST /api/v1/people/bulk_match bulk -
+    clay POST /v3/sources/webhook/1 webhook -
+    linkedin POST /v2/invitations messages me
+    microsoft-graph POST /v1.0/teams/t/channels/c/messages messages/send c
+    microsoft-graph GET /v1.0/users/jane/messages - jane
+    notion POST /v1/data_sources/1/query query -
+    outreach POST /api/v2/prospects prospects/create me
+    salesloft GET /v2/people?page=100 - -
+    salesloft GET /v2/people?page=150 list/101-150 -
+    salesloft GET /v2/people?page=501 list/501 -
+    shopify POST /admin/api/2025-10/graphql.json graphql -
+    shopify GET /admin/api/2025-10/orders.json rest -
+    stripe GET /v1/payment_intents/search search -
+    stripe POST /v1/payment_intents/pi_A payment_intents/update pi_A
+    zendesk PUT /api/v2/tickets/1.json tickets/update -
+    zendesk GET /api/v2/incremental/tickets/cursor.json incremental -";
+
+#[test]
+fn calls_have_their_operation_and_subject() {
+    for line in CALLS.trim().lines() {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let found = at(words[0], &words[1..3].join(" "));
+        let labels = [found.operation.clone(), found.subject(b"")].map(|label| label.unwrap_or("-".into()));
+        assert_eq!(labels, words[3..], "{line}");
+    }
+}
+
+#[test]
+fn calls_have_their_cost_and_usage() {
+    let points = |call| at("github", call).settings.amount;
+    assert_eq!(points("GET /user"), Some(("points".to_owned(), 1)));
+    assert_eq!(points("PATCH /user"), Some(("points".to_owned(), 5)));
+    assert_eq!(at("github", "PATCH /user").settings.cost, None);
+    assert_eq!(at("salesforce", "POST /services/data/v59.0/composite/batch").settings.cost, Some(25));
+    assert_eq!(at("openai", "POST /v1/responses").settings.usage, Some(Usage::OpenAi));
+    assert_eq!(at("anthropic", "POST /v1/messages").settings.usage, Some(Usage::Anthropic));
+    assert_eq!(at("anthropic", "POST /v1/messages/count_tokens").settings.usage, None);
+}
+
+#[test]
+fn presets_cache_nothing_and_have_an_origin_where_there_is_one() {
+    for preset in Presets::embedded().iter() {
+        assert!(preset.routes.iter().all(|route| route.settings.cache.is_none()), "{}", preset.vendor);
+        let varies = ["google", "salesforce", "shopify", "zendesk"].contains(&preset.vendor.as_str());
+        assert_eq!(preset.origin.is_none(), varies, "{}", preset.vendor);
+    }
+}
+
+/// Such a limit refuses a request without a subject.
+#[test]
+fn where_a_limit_counts_all_calls_by_subject_every_route_has_one() {
+    for preset in Presets::embedded().iter() {
+        let mut limits = preset.plans.iter().flat_map(|plan| &plan.limits);
+        if limits.any(|limit| limit.scope() == Scope::Subject && limit.operations.is_empty()) {
+            assert!(preset.routes.iter().all(|route| !route.subjects.is_empty()), "{}", preset.vendor);
+            assert!(at(&preset.vendor, "GET /v0/anything").subject(b"").is_some(), "{}", preset.vendor);
+        }
+    }
+}
