@@ -35,6 +35,10 @@ e2e *ARGS:
     TOLLGATE_E2E_LONG=1 TOLLGATE="$PWD/target/production/tollgate" TOLLGATE_CREW="$PWD/target/production/crew" \
         cargo test --workspace --test vendor -- --nocapture --test-threads 1 {{ ARGS }}
 
+# Builds a static Linux binary, and packs it into target/dist: archive, Debian package, wheel and OCI image (`--help`)
+dist *ARGS:
+    tools/dist/run {{ ARGS }}
+
 # Runs what CI runs
 ci:
     bash .ci/run
@@ -127,6 +131,7 @@ nightly:
     just seeded-bugs --afresh --seeds 10000
     just torture 30
     just e2e
+    tests/packages/cargo-install
     cargo clippy --package tollgate-server --no-default-features -- --deny warnings
     RUSTDOCFLAGS="--deny warnings" cargo doc --workspace --no-deps
 

@@ -1,0 +1,33 @@
+{{/* Short enough for the labels that Kubernetes derives from a StatefulSet's name. */}}
+{{- define "tollgate.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-tollgate" .Release.Name) (contains "tollgate" .Release.Name) -}}
+{{- if gt (len $name) 52 }}{{ fail "the release's name is too long: use at most 43 characters" }}{{ end -}}
+{{- $name -}}
+{{- end }}
+
+{{/* The DNS name of the Service for clients. */}}
+{{- define "tollgate.host" -}}
+{{ include "tollgate.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The domain in which each pod has a DNS name. */}}
+{{- define "tollgate.domain" -}}
+{{ include "tollgate.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* Only the founders: a list of all pods would change with `replicas`, and restart them. */}}
+{{- define "tollgate.peers" -}}
+{{- range $ordinal := until (int .Values.founders) -}}
+{{ if $ordinal }},{{ end }}{{ include "tollgate.name" $ }}-{{ $ordinal }}.{{ include "tollgate.domain" $ }}:7601
+{{- end -}}
+{{- end }}
+
+{{- define "tollgate.selector" -}}
+app.kubernetes.io/name: tollgate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "tollgate.labels" -}}
+{{ include "tollgate.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+{{- end }}

@@ -1,0 +1,12 @@
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "tollgate.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "tollgate.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "tollgate.selector" . | nindent 6 }}

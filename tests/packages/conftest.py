@@ -1,0 +1,44 @@
+"""The packages that `run` has built, and the namespaces in which it starts the tests."""
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from container import Image
+from network import Network
+from processes import package, run
+
+
+@pytest.fixture(scope="session")
+def isolated() -> None:
+    if not os.environ.get("ISOLATED"):
+        pytest.skip("namespaces need root, unshare and ip: the Debian package, the image and the pods are not started")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _loopback() -> None:
+    if os.environ.get("ISOLATED"):
+        run("ip", "link", "set", "lo", "up")
+
+
+@pytest.fixture
+def scratch(isolated: None, tmp_path: Path) -> Iterator[Path]:
+    """A directory in memory, in which a test may mount what it likes."""
+    run("mount", "-t", "tmpfs", "tmpfs", tmp_path)
+    yield tmp_path
+    subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+@pytest.fixture
+def image(scratch: Path) -> Image:
+    return Image(package("*.oci.tar"), scratch / "image")
+
+
+@pytest.fixture
+def network(scratch: Path) -> Iterator[Network]:
+    network = Network()
+    yield network
+    network.close()

@@ -1,0 +1,21 @@
+"""Links a static binary from the libraries that `cargo test --workspace` has compiled: link.py OUTPUT.
+
+It uses the flags of `just dist`. `cargo rustc` cannot do this: it builds one package, so its features differ, and it would
+compile all dependencies again.
+"""
+
+import json
+import subprocess
+import sys
+
+from binary import STATIC
+from release import ROOT
+
+command = ["cargo", "test", "--quiet", "--workspace", "--test=cli", "--no-run", "--message-format=json-render-diagnostics"]
+messages = map(json.loads, subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
+libraries = {
+    message["target"]["name"]: file for message in messages for file in message.get("filenames", []) if file.endswith(".rlib")
+}
+externs = [f"--extern={name}={libraries[name]}" for name in ("tollgate_server", "mimalloc")]
+search = f"-Ldependency={libraries['mimalloc'].rpartition('/')[0]}"
+subprocess.check_call(["rustc", "--edition=2024", ROOT / "server/src/main.rs", "-o", sys.argv[1], search, *externs, *STATIC])

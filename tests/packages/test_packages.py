@@ -1,0 +1,162 @@
+"""Each package, installed as a user would install it, starts a node that grants a permit."""
+
+import configparser
+import os
+import shlex
+import shutil
+import socket
+import ssl
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import binary
+import pytest
+from release import ROOT
+
+from container import Image, Mount, volume
+from network import Network
+from processes import Command, acquire, define_resource, package, run, running, terminate, wait_for_port
+
+FOUNDING = {"TOLLGATE_NODE_ID": "1", "TOLLGATE_MEMBERS": "id=1,peer=127.0.0.1:7601,client=127.0.0.1:7600"}
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> dict[str, str]:
+    """A new user's environment, with free ports."""
+    with ExitStack() as stack:
+        client, peer, http = (
+            f"127.0.0.1:{stack.enter_context(socket.create_server(('127.0.0.1', 0))).getsockname()[1]}" for _ in range(3)
+        )
+    ports = {
+        "TOLLGATE_LISTEN_CLIENT": client,
+        "TOLLGATE_LISTEN_PEER": peer,
+        "TOLLGATE_LISTEN_HTTP": http,
+        "TOLLGATE_NODES": client,
+    }
+    ports |= FOUNDING | {"TOLLGATE_MEMBERS": f"id=1,peer={peer},client={client}"}
+    return ports | {"HOME": str(tmp_path), "PATH": os.environ["PATH"], "TOLLGATE_DATA_DIR": str(tmp_path / "data")}
+
+
+def grants_a_permit(server: Command, tollgate: Command, env: dict[str, str]) -> None:
+    with running(*server, env=env) as node:
+        wait_for_port(node, env["TOLLGATE_NODES"])
+        define_resource(*tollgate, env=env)
+        assert acquire(*tollgate, env=env) == 9
+        assert terminate(node) == 0
+
+
+def test_the_checksums_cover_all_packages() -> None:
+    assert run("sha256sum", "--check", "SHA256SUMS", cwd=package("SHA256SUMS").parent).count(": OK") == 4
+
+
+def test_the_archive(tmp_path: Path, home: dict[str, str]) -> None:
+    run("tar", "--extract", "--file", package("*.tar.gz"), "--strip-components=1", cwd=tmp_path)
+    assert (tmp_path / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
+    assert "mimalloc" in (tmp_path / "THIRD-PARTY").read_text()
+    grants_a_permit([tmp_path / "tollgate", "server"], [tmp_path / "tollgate"], home)
+
+
+def test_the_wheel_by_uvx(home: dict[str, str]) -> None:
+    uvx: Command = ["uvx", "--offline", "--python", sys.executable]
+    grants_a_permit([*uvx, package("*.whl")], [*uvx, "--from", package("*.whl"), "tollgate"], home)
+
+
+def test_the_wheel_by_pipx(home: dict[str, str]) -> None:
+    pipx: Command = ["pipx", "run", "--backend=uv", "--spec", package("*.whl")]
+    grants_a_permit([*pipx, "tollgate-server"], [os.environ["STATIC"]], home | {"UV_OFFLINE": "1"})
+
+
+@pytest.mark.skipif(not shutil.which("dpkg"), reason="dpkg is missing: the Debian package is not installed")
+def test_the_debian_package(scratch: Path) -> None:
+    # This machine's files, but all changes stay in memory.
+    root = scratch / "root"
+    for directory in ("root", "upper", "work"):
+        (scratch / directory).mkdir()
+    run("mount", "-t", "overlay", "overlay", "-o", f"lowerdir=/,upperdir={scratch}/upper,workdir={scratch}/work", root)
+    for directory in ("proc", "dev"):
+        run("mount", "--bind", f"/{directory}", root / directory)
+    run("mount", "-t", "tmpfs", "tmpfs", root / "run")  # Without the machine's systemd.
+    shutil.copy(package("*.deb"), root / "tollgate.deb")
+
+    assert "systemctl enable --now tollgate" in run("chroot", root, "dpkg", "--install", "/tollgate.deb")
+    if shutil.which("systemd-analyze"):
+        run("chroot", root, "systemd-analyze", "verify", "tollgate.service")
+    unit = configparser.ConfigParser(strict=False)
+    unit.read(root / "lib/systemd/system/tollgate.service")
+    state = f"/var/lib/{unit['Service']['StateDirectory']}"
+    run("chroot", root, "install", "--directory", "--owner=tollgate", "--mode", unit["Service"]["StateDirectoryMode"], state)
+    as_user: Command = ["chroot", "--userspec=tollgate:tollgate", root]
+    env = {"PATH": os.environ["PATH"], "TOLLGATE_NODES": "127.0.0.1:7600"} | FOUNDING
+    grants_a_permit([*as_user, *shlex.split(unit["Service"]["ExecStart"])], [*as_user, "/usr/bin/tollgate"], env)
+
+    configuration = root / "etc/tollgate/tollgate.toml"
+    configuration.write_text("# mine\n")
+    assert "one node at a time" in run("chroot", root, "dpkg", "--install", "/tollgate.deb")
+    assert configuration.read_text() == "# mine\n"
+    run("chroot", root, "dpkg", "--purge", "tollgate")
+    assert not configuration.exists()
+    assert (root / state.lstrip("/") / "identity.toml").exists()
+
+
+def test_the_image_serves_and_resolves_names(image: Image, network: Network, scratch: Path) -> None:
+    user = int(image.config["User"].partition(":")[0])
+    assert user != 0
+    (path,) = image.config["Volumes"]
+    data = Mount(volume(scratch / "data", user, user, 0o700), path, read_only=False)
+    (scratch / "hosts").write_text("127.0.0.1 in-hosts\n")
+    # The static C library must ignore the modules that a machine names here.
+    (scratch / "nsswitch.conf").write_text("hosts: mdns4_minimal [UNAVAIL=return] files dns\n")
+    network.resolv_conf(scratch / "resolv.conf", "acme.example")
+    network.names["in-dns.acme.example"] = ["127.0.0.1"]
+    files = [Mount(scratch / name, f"/etc/{name}") for name in ("hosts", "nsswitch.conf", "resolv.conf")]
+
+    with running(*image.command([], [data], FOUNDING)) as node:
+        wait_for_port(node)
+        define_resource(os.environ["STATIC"], env={})
+        for name in ("in-hosts", "in-dns"):
+            assert "granted" in run(*image.command(["acquire", "vendor", f"--nodes={name}:7600"], files, {}))
+        assert (data.source / "identity.toml").stat().st_uid == user
+        assert terminate(node) == 0
+
+
+def test_the_image_trusts_public_authorities(image: Image, scratch: Path) -> None:
+    roots = ssl.create_default_context(cafile=image.root / "etc/ssl/certs/ca-certificates.crt")
+    assert "ISRG Root X1" in str(roots.get_ca_certs())
+
+    # The binary reads that file: with the test's authority in its place, it trusts a node.
+    tollgate, pki = os.environ["STATIC"], scratch / "pki"
+    run(tollgate, "cert", "authority", "--dir", pki)
+    run(tollgate, "cert", "node", "1", "--host=127.0.0.1", "--dir", pki)
+    tls = f"--tls-client=certificate={pki}/node-1.pem,key={pki}/node-1.key"
+    with running(tollgate, "server", tls, "--data-dir", scratch / "data", env=FOUNDING) as node:
+        wait_for_port(node)
+        status = ["cluster", "status", "--nodes=https://127.0.0.1:7600", "--timeout=60s"]
+        run(*image.command(status, [Mount(pki / "ca.pem", "/etc/ssl/certs/ca-certificates.crt")], {}))
+
+
+def test_the_same_input_gives_the_same_bytes(tmp_path: Path) -> None:
+    def checksums(name: str) -> str:
+        script = (
+            "import sys, dist, pathlib; dist.write(dist.Release('1.0.0', 'aarch64', b'x', '', 0, 1), pathlib.Path(sys.argv[1]))"
+        )
+        run(sys.executable, "-c", script, tmp_path / name)
+        return (tmp_path / name / "SHA256SUMS").read_text()
+
+    first = checksums("first")
+    assert "tollgate_1.0.0_arm64.deb" in first
+    time.sleep(2)  # A zip file counts time in steps of two seconds.
+    assert checksums("second") == first
+
+
+def test_only_static_binaries_are_packed() -> None:
+    with pytest.raises(ValueError, match="needs shared libraries"):
+        binary.machine_of_static(Path("/bin/sh").read_bytes())
+    with pytest.raises(ValueError, match="not a Linux program"):
+        binary.machine_of_static(b"#!/bin/sh\n")
+
+
+def test_libraries_carry_the_licence_that_they_name() -> None:
+    for library in ("proto", "client/go", "client/python", "client/rust", "client/typescript"):
+        assert (ROOT / library / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()

@@ -1,0 +1,63 @@
+"""The licences of what is linked into the binary. Most of them require that every copy includes their text."""
+
+import json
+import platform
+import re
+import subprocess
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+from release import ROOT
+
+LICENSE_FILE = re.compile(r"licen[sc]e|copying|copyright|notice|unlicense", re.IGNORECASE)
+INTRODUCTION = """\
+Tollgate's binary contains the software below.
+
+Rust's standard library: copyright The Rust Project Developers, under Apache-2.0 or MIT. See LICENSE.
+"""
+GLIBC = """\
+The GNU C Library {version}, linked statically: copyright Free Software Foundation, Inc. and others, under LGPL-2.1-or-later,
+whose text follows. Its source is at https://sourceware.org/glibc/. You may change the library and link Tollgate with
+your version: run `just dist` in Tollgate's source.
+
+"""
+MUSL = "musl, linked statically: copyright Rich Felker and others, under the MIT licence, whose text is below.\n"
+
+
+def collect(machine: str) -> tuple[str, str]:
+    """Tollgate's version, and the text of the file THIRD-PARTY."""
+    library, library_version = platform.libc_ver()
+    is_glibc = library == "glibc"
+    target = f"{machine}-unknown-linux-{'gnu' if is_glibc else 'musl'}"
+    command = ["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"]
+    metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
+    server = next(package for package in metadata["packages"] if package["name"] == "tollgate-server")
+
+    crates_by_text = defaultdict(list)
+    for crate in dependencies(metadata, server["id"]):
+        for text in license_texts(crate):
+            crates_by_text[text].append(f"{crate['name']} {crate['version']} ({crate['license']})")
+    glibc = GLIBC.format(version=library_version) + (ROOT / "tools/dist/licenses/LGPL-2.1").read_text()
+    sections = [INTRODUCTION, glibc if is_glibc else MUSL]
+    sections += ["\n".join([*crates, "", text, ""]) for text, crates in crates_by_text.items()]
+    return server["version"], f"\n{'=' * 80}\n\n".join(sections)
+
+
+def dependencies(metadata: dict[str, Any], root: str) -> list[dict[str, Any]]:
+    """The crates of others that `root` needs, apart from those for tests and build scripts."""
+    edges = {node["id"]: node["deps"] for node in metadata["resolve"]["nodes"]}
+    reached, pending = set(), [root]
+    while pending:
+        if (crate := pending.pop()) not in reached:
+            reached.add(crate)
+            pending += [edge["pkg"] for edge in edges[crate] if any(use["kind"] is None for use in edge["dep_kinds"])]
+    return [package for package in metadata["packages"] if package["id"] in reached and package["source"]]
+
+
+def license_texts(crate: dict[str, Any]) -> list[str]:
+    """Also from subdirectories, where crates keep the C code that they bundle."""
+    files = sorted(Path(crate["manifest_path"]).parent.rglob("[LlCcNnUu]*"))
+    files = [file for file in files if LICENSE_FILE.match(file.name) and file.suffix != ".rs" and file.is_file()]
+    texts = dict.fromkeys(file.read_text(encoding="utf-8", errors="replace").strip() for file in files)
+    return list(texts) or [f"Authors: {', '.join(crate['authors']) or crate['repository']}. The crate has no licence file."]
