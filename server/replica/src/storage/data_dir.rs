@@ -150,8 +150,8 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
 fn create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<Identity, DataDirError> {
     for entry in fs::read_dir(path).map_err(io_error(path))? {
         let name = entry.map_err(io_error(path))?.file_name();
-        // These are left behind when the creation was interrupted.
-        if name != LOCK && name != "identity.tmp" {
+        // Two are left behind when the creation was interrupted. A new ext4 volume has the third.
+        if name != LOCK && name != "identity.tmp" && name != "lost+found" {
             return Err(DataDirError::NotOurs { path: path.into(), identity: IDENTITY });
         }
     }
