@@ -66,6 +66,46 @@ fn a_change_that_the_cluster_would_refuse_is_told_before_anything_is_done() {
 }
 
 #[test]
+fn pruning_deletes_what_the_file_lacks_within_the_prefix() {
+    let cluster = Cluster::start();
+    let many =
+        |count: u32| (0..count).map(|n| ONE.replace("test/one", &format!("test/{n}"))).collect::<String>();
+    let apply = |text: &str, flags: &[&str]| {
+        let file = cluster.file("many.toml", text);
+        cluster.tollgate(&[&["resource", "apply", "-f", file.to_str().unwrap()], flags].concat())
+    };
+    let count = || {
+        cluster.tollgate(&["resource", "list", "--output", "json"]).json()["resources"]
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    let created = apply(&many(100), &[]).expect(0, "").stdout;
+    assert!(created.lines().eq((0..100).map(|n| format!("created test/{n}"))), "{created}");
+
+    apply("", &["--prune"]).expect(2, "defines no resource");
+    apply("resource = []", &["--prune"]).expect(2, "Nothing was changed");
+    apply(&many(1), &["--prune", "--prefix", "hubspot/"]).expect(2, "would delete all");
+    apply(&many(1), &["--prune", "--prefix", ""]).expect(2, "--prefix");
+    apply(&many(1), &["--prefix", "test/"]).expect(2, "--prune");
+    apply(&many(1), &["--prune", "--dry-run"])
+        .expect(0, "would delete test/99")
+        .expect(0, "would delete hubspot/acme");
+    assert_eq!(count(), 102);
+
+    apply(&many(2), &["--prune", "--prefix", "test/"])
+        .expect(0, "unchanged test/1\n")
+        .expect(0, "deleted test/2\n");
+    assert_eq!(count(), 4);
+    let pruned = apply(&many(2), &["--prune", "--output", "json"]).json();
+    assert_eq!(
+        (&pruned["resources"][2]["name"], &pruned["resources"][2]["change"]),
+        (&"hubspot/acme".into(), &"delete".into())
+    );
+    assert_eq!(count(), 2);
+}
+
+#[test]
 fn a_faulty_file_changes_nothing() {
     let cluster = Cluster::start();
     let second = ONE.replace("test/one", "test/two").replace("period", "perod");

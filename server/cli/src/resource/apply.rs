@@ -2,25 +2,25 @@
 //! defined are left alone, so that it can be run again at any time, such as after a failure in the middle.
 
 use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    future::ready,
     path::{Path, PathBuf},
-    slice,
 };
 
-use serde_json::{Value, json};
-use tollgate_client::{Client, Error, v1::Resource};
-use tollgate_definitions::{
-    file::{self, FaultyFile},
-    message::{self, definition},
-    text,
-};
-use tollgate_limiter::StoredResource;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::json;
+use tollgate_client::{Client, v1::Resource};
+use tollgate_definitions::{file::FaultyFile, text};
 use tollgate_vendors::preset::Presets;
 
 use super::{
     super::{Failure, Output, failure::Code, input, preset::OwnPresets},
-    diff,
-    remarks::{on_renames, remarks},
+    plan::{ResourcePlan, normalise},
 };
+
+/// Calls under way at a time: as many as a node serves at once. They share log entries, and so the wait for the disks.
+const CALLS_MAX: usize = 32;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -32,49 +32,82 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
 
+    /// Also delete the resources that the file does not define, with their use and permits. Try it with --dry-run first.
+    #[arg(long)]
+    prune: bool,
+
+    /// With --prune: delete only names that start with this prefix, such as acme/.
+    #[arg(long, requires = "prune", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    prefix: Option<String>,
+
     #[command(flatten)]
     own: OwnPresets,
 }
 
-/// What is to be done with one resource.
-#[derive(Debug)]
-pub enum ResourcePlan {
-    /// The cluster has no resource of that name.
-    Create(Resource),
-    /// It is defined otherwise.
-    Update {
-        /// As it is.
-        from: Box<Resource>,
-        /// As it shall be.
-        to: Resource,
-    },
-    /// It is as it shall be.
-    Leave(Resource),
-}
-
 pub async fn run(client: &Client, output: Output, args: Args) -> Result<(), Failure> {
     let wanted = read(&args.file, &args.own.presets()?)?;
-    let mut plans = Vec::with_capacity(wanted.len());
-    for resource in wanted {
-        plans.push(ResourcePlan::make(client, resource).await?);
-    }
+    let deletions = match args.prune {
+        true => plan_deletions(client, &wanted, args.prefix.as_deref().unwrap_or_default()).await?,
+        false => Vec::new(),
+    };
+    let plans = stream::iter(wanted).map(|resource| ResourcePlan::make(client, resource));
+    let plans: Vec<_> = plans.buffered(CALLS_MAX).try_collect().await?;
     check(&plans)?;
     if !args.dry_run {
-        for plan in &plans {
-            plan.carry_out(client).await.map_err(|error| {
-                Failure::from(error).about(&plan.resource().name).advise(
-                    "Fix this and run the command again. Changes that were already applied stay in place.",
-                )
-            })?;
-        }
+        carry_out(client, &plans).await?;
+        // Only now: a resource must not go if its successor could not be created.
+        carry_out(client, &deletions).await?;
     }
     for remark in plans.iter().flat_map(ResourcePlan::remarks) {
         eprintln!("note: {remark}");
     }
+    let all = || plans.iter().chain(&deletions);
     output.print(
-        || plans.iter().map(|plan| plan.text(args.dry_run)).collect::<Vec<_>>().join("\n"),
-        || json!({ "dry_run": args.dry_run, "resources": plans.iter().map(ResourcePlan::json).collect::<Vec<_>>() }),
+        || all().map(|plan| plan.text(args.dry_run)).collect::<Vec<_>>().join("\n"),
+        || json!({ "dry_run": args.dry_run, "resources": all().map(ResourcePlan::json).collect::<Vec<_>>() }),
     )
+}
+
+/// The resources with this prefix that are not wanted. If none is wanted, the file or the prefix is probably wrong.
+async fn plan_deletions(
+    client: &Client,
+    wanted: &[Resource],
+    prefix: &str,
+) -> Result<Vec<ResourcePlan>, Failure> {
+    let names: BTreeSet<_> = wanted.iter().map(|resource| resource.name.as_str()).collect();
+    if !names.iter().any(|name| name.starts_with(prefix)) {
+        let which =
+            if prefix.is_empty() { String::new() } else { format!(" whose name starts with `{prefix}`") };
+        let problem = format!("the file defines no resource{which}, so --prune would delete all of them");
+        return Err(Failure::with(Code::Usage, problem).advise("Nothing was changed."));
+    }
+    let existing = client.resources().list(prefix).await?.into_iter();
+    Ok(existing
+        .filter(|resource| !names.contains(resource.name.as_str()))
+        .map(normalise)
+        .map(ResourcePlan::Delete)
+        .collect())
+}
+
+/// After a failure, it starts no further change, waits for those under way, and names what was deleted.
+async fn carry_out(client: &Client, plans: &[ResourcePlan]) -> Result<(), Failure> {
+    let has_failed = &Cell::new(false);
+    let changes = stream::iter(plans).take_while(|_| ready(!has_failed.get())).map(|plan| async move {
+        (plan, plan.carry_out(client).await.inspect_err(|_| has_failed.set(true)))
+    });
+    let results: Vec<_> = changes.buffered(CALLS_MAX).collect().await;
+    if has_failed.get() {
+        let deleted =
+            results.iter().filter(|(plan, result)| matches!(plan, ResourcePlan::Delete(_)) && result.is_ok());
+        deleted.for_each(|(plan, _)| eprintln!("{}", plan.text(false)));
+    }
+    results.into_iter().try_for_each(|(plan, result)| {
+        result.map_err(|error| {
+            Failure::from(error).about(&plan.resource().name).advise(
+                "Fix this and run the command again. Changes that were already applied stay in place.",
+            )
+        })
+    })
 }
 
 /// Checks all changes first: if the cluster would refuse one of them, none is made, and a dry run reports it.
@@ -97,113 +130,4 @@ fn read(path: &Path, presets: &Presets) -> Result<Vec<Resource>, Failure> {
 /// are spelt out, so that the resources can be compared with those of a cluster.
 pub fn parse_resources(text: &str, presets: &Presets) -> Result<Vec<Resource>, FaultyFile> {
     Ok(presets.read_resources(text)?.into_iter().map(normalise).collect())
-}
-
-/// The definition with all its defaults spelt out. One that this program does not understand, because a newer server
-/// sent it, stays as it came.
-fn normalise(resource: Resource) -> Resource {
-    let generation = resource.generation;
-    match definition(resource.clone()) {
-        Ok(resource) => message::resource(StoredResource::new(resource, generation)),
-        Err(_) => resource,
-    }
-}
-
-impl ResourcePlan {
-    /// Compares what is wanted (normalised) with what there is.
-    pub async fn make(client: &Client, wanted: Resource) -> Result<ResourcePlan, Error> {
-        let current = match client.resources().get(&wanted.name).await {
-            Ok(current) => current,
-            Err(Error::NotFound { .. }) => return Ok(ResourcePlan::Create(wanted)),
-            Err(error) => return Err(error),
-        };
-        let wanted = Resource { generation: current.generation, ..wanted };
-        let from = normalise(current);
-        Ok(if from == wanted {
-            ResourcePlan::Leave(wanted)
-        } else {
-            ResourcePlan::Update { from: Box::new(from), to: wanted }
-        })
-    }
-
-    /// Makes the change, unless another client has changed the resource since it was read.
-    pub async fn carry_out(&self, client: &Client) -> Result<(), Error> {
-        match self {
-            ResourcePlan::Create(resource) => client.resources().create(resource.clone()).await.map(drop),
-            ResourcePlan::Update { to, .. } => client.resources().update(to.clone()).await.map(drop),
-            ResourcePlan::Leave(_) => Ok(()),
-        }
-    }
-
-    /// Makes the change if it creates a resource.
-    pub async fn create(&self, client: &Client) -> Result<(), Error> {
-        match self {
-            ResourcePlan::Create(_) => self.carry_out(client).await,
-            ResourcePlan::Update { .. } | ResourcePlan::Leave(_) => Ok(()),
-        }
-    }
-
-    /// Why the cluster would refuse the change. A definition that this program does not know how to check, the cluster checks.
-    fn refusals(&self) -> Vec<String> {
-        let ResourcePlan::Update { from, to } = self else { return Vec::new() };
-        let (Ok(from), Ok(changed)) = (definition(Resource::clone(from)), definition(to.clone())) else {
-            return Vec::new();
-        };
-        let violations = from.check_change(&changed).err().unwrap_or_default();
-        violations.iter().map(|violation| format!("{} {violation}", to.name)).collect()
-    }
-
-    fn remarks(&self) -> Vec<String> {
-        let mut remarks = remarks(self.resource());
-        if let ResourcePlan::Update { from, to } = self {
-            remarks.extend(on_renames(from, to));
-        }
-        remarks
-    }
-
-    fn resource(&self) -> &Resource {
-        match self {
-            ResourcePlan::Create(resource)
-            | ResourcePlan::Leave(resource)
-            | ResourcePlan::Update { to: resource, .. } => resource,
-        }
-    }
-
-    /// The changes as a diff: removed lines (`-`), added ones (`+`) and unchanged ones (two spaces).
-    fn changes(&self) -> Vec<String> {
-        match self {
-            ResourcePlan::Create(resource) => diff::lines("", &toml(resource)),
-            ResourcePlan::Update { from, to } => diff::lines(&toml(from), &toml(to)),
-            ResourcePlan::Leave(_) => Vec::new(),
-        }
-    }
-
-    fn text(&self, dry_run: bool) -> String {
-        let verb = match (self, dry_run) {
-            (ResourcePlan::Create(_), true) => "would create",
-            (ResourcePlan::Create(_), false) => "created",
-            (ResourcePlan::Update { .. }, true) => "would update",
-            (ResourcePlan::Update { .. }, false) => "updated",
-            (ResourcePlan::Leave(_), _) => "unchanged",
-        };
-        let mut lines = vec![format!("{verb} {}", self.resource().name)];
-        // A new resource in full is in the file already.
-        if dry_run || matches!(self, ResourcePlan::Update { .. }) {
-            lines.extend(self.changes().into_iter().map(|line| format!("  {line}")));
-        }
-        lines.join("\n")
-    }
-
-    fn json(&self) -> Value {
-        let change = match self {
-            ResourcePlan::Create(_) => "create",
-            ResourcePlan::Update { .. } => "update",
-            ResourcePlan::Leave(_) => "unchanged",
-        };
-        json!({ "name": self.resource().name, "change": change, "diff": self.changes() })
-    }
-}
-
-fn toml(resource: &Resource) -> String {
-    file::write(slice::from_ref(resource))
 }

@@ -4,6 +4,7 @@ mod apply;
 mod availability;
 pub(super) mod condition;
 mod diff;
+mod plan;
 mod remarks;
 mod shares;
 mod state;
@@ -16,7 +17,7 @@ use serde_json::json;
 use tollgate_client::{Client, v1::Resource};
 use tollgate_definitions::{file, json};
 
-pub use apply::{ResourcePlan, parse_resources};
+pub use self::{apply::parse_resources, plan::ResourcePlan};
 
 use super::{
     Failure, Output,
@@ -36,7 +37,7 @@ pub enum Command {
         #[arg(long, default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// Creates and updates the resources defined in a file. Other resources stay unchanged.
+    /// Creates and updates the resources defined in a file. Other resources stay unchanged, unless you pass --prune.
     Apply(apply::Args),
     /// Deletes a resource, the state of its limits and its permits. To reset a resource, delete it and create it again.
     Delete {

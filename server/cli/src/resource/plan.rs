@@ -1,0 +1,154 @@
+//! What `tollgate resource apply` does with one resource, and how it shows that.
+
+use std::slice;
+
+use serde_json::{Value, json};
+use tollgate_client::{Client, Error, v1::Resource};
+use tollgate_definitions::{
+    file,
+    message::{self, definition},
+};
+use tollgate_limiter::StoredResource;
+
+use super::{
+    diff,
+    remarks::{on_renames, remarks},
+};
+
+/// What is to be done with one resource.
+#[derive(Debug)]
+pub enum ResourcePlan {
+    /// The cluster has no resource of that name.
+    Create(Resource),
+    /// It is defined otherwise.
+    Update {
+        /// As it is.
+        from: Box<Resource>,
+        /// As it shall be.
+        to: Resource,
+    },
+    /// It is as it shall be.
+    Leave(Resource),
+    /// It is pruned.
+    Delete(Resource),
+}
+
+/// The definition with all its defaults spelt out. One that this program does not understand, because a newer server
+/// sent it, stays as it came.
+pub(super) fn normalise(resource: Resource) -> Resource {
+    let generation = resource.generation;
+    match definition(resource.clone()) {
+        Ok(resource) => message::resource(StoredResource::new(resource, generation)),
+        Err(_) => resource,
+    }
+}
+
+impl ResourcePlan {
+    /// Compares what is wanted (normalised) with what there is.
+    pub async fn make(client: &Client, wanted: Resource) -> Result<ResourcePlan, Error> {
+        let current = match client.resources().get(&wanted.name).await {
+            Ok(current) => current,
+            Err(Error::NotFound { .. }) => return Ok(ResourcePlan::Create(wanted)),
+            Err(error) => return Err(error),
+        };
+        let wanted = Resource { generation: current.generation, ..wanted };
+        let from = normalise(current);
+        Ok(if from == wanted {
+            ResourcePlan::Leave(wanted)
+        } else {
+            ResourcePlan::Update { from: Box::new(from), to: wanted }
+        })
+    }
+
+    /// Makes the change, unless another client has changed the resource since it was read.
+    pub async fn carry_out(&self, client: &Client) -> Result<(), Error> {
+        match self {
+            ResourcePlan::Create(resource) => client.resources().create(resource.clone()).await.map(drop),
+            ResourcePlan::Update { to, .. } => client.resources().update(to.clone()).await.map(drop),
+            ResourcePlan::Leave(_) => Ok(()),
+            ResourcePlan::Delete(Resource { name, generation, .. }) => {
+                match client.resources().delete(name, *generation).await {
+                    Err(Error::NotFound { .. }) => Ok(()),
+                    deleted => deleted,
+                }
+            }
+        }
+    }
+
+    /// Makes the change if it creates a resource.
+    pub async fn create(&self, client: &Client) -> Result<(), Error> {
+        match self {
+            ResourcePlan::Create(_) => self.carry_out(client).await,
+            ResourcePlan::Update { .. } | ResourcePlan::Leave(_) | ResourcePlan::Delete(_) => Ok(()),
+        }
+    }
+
+    /// Why the cluster would refuse the change. A definition that this program does not know how to check, the cluster checks.
+    pub(super) fn refusals(&self) -> Vec<String> {
+        let ResourcePlan::Update { from, to } = self else { return Vec::new() };
+        let (Ok(from), Ok(changed)) = (definition(Resource::clone(from)), definition(to.clone())) else {
+            return Vec::new();
+        };
+        let violations = from.check_change(&changed).err().unwrap_or_default();
+        violations.iter().map(|violation| format!("{} {violation}", to.name)).collect()
+    }
+
+    pub(super) fn remarks(&self) -> Vec<String> {
+        let mut remarks = remarks(self.resource());
+        if let ResourcePlan::Update { from, to } = self {
+            remarks.extend(on_renames(from, to));
+        }
+        remarks
+    }
+
+    pub(super) fn resource(&self) -> &Resource {
+        match self {
+            ResourcePlan::Create(resource)
+            | ResourcePlan::Leave(resource)
+            | ResourcePlan::Delete(resource)
+            | ResourcePlan::Update { to: resource, .. } => resource,
+        }
+    }
+
+    /// The changes as a diff: removed lines (`-`), added ones (`+`) and unchanged ones (two spaces).
+    fn changes(&self) -> Vec<String> {
+        match self {
+            ResourcePlan::Create(resource) => diff::lines("", &toml(resource)),
+            ResourcePlan::Update { from, to } => diff::lines(&toml(from), &toml(to)),
+            ResourcePlan::Leave(_) => Vec::new(),
+            ResourcePlan::Delete(resource) => diff::lines(&toml(resource), ""),
+        }
+    }
+
+    pub(super) fn text(&self, dry_run: bool) -> String {
+        let verb = match (self, dry_run) {
+            (ResourcePlan::Create(_), true) => "would create",
+            (ResourcePlan::Create(_), false) => "created",
+            (ResourcePlan::Update { .. }, true) => "would update",
+            (ResourcePlan::Update { .. }, false) => "updated",
+            (ResourcePlan::Leave(_), _) => "unchanged",
+            (ResourcePlan::Delete(_), true) => "would delete",
+            (ResourcePlan::Delete(_), false) => "deleted",
+        };
+        let mut lines = vec![format!("{verb} {}", self.resource().name)];
+        // A new resource in full is in the file already.
+        if dry_run || matches!(self, ResourcePlan::Update { .. }) {
+            lines.extend(self.changes().into_iter().map(|line| format!("  {line}")));
+        }
+        lines.join("\n")
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let change = match self {
+            ResourcePlan::Create(_) => "create",
+            ResourcePlan::Update { .. } => "update",
+            ResourcePlan::Leave(_) => "unchanged",
+            ResourcePlan::Delete(_) => "delete",
+        };
+        json!({ "name": self.resource().name, "change": change, "diff": self.changes() })
+    }
+}
+
+fn toml(resource: &Resource) -> String {
+    file::write(slice::from_ref(resource))
+}
