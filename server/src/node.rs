@@ -46,7 +46,9 @@ pub struct Node {
     /// The request that holds this semaphore looks up which resource a misspelt name meant. So if a fleet calls a deleted resource,
     /// only one call in many costs more than its refusal.
     pub nearest_name: Arc<Semaphore>,
-    /// Cancelled when the node begins to shut down: then it is not ready any more, and long streams end.
+    /// Cancelled when the node was asked to stop: then it is not ready any more, but still serves. A child of `stopping`.
+    pub draining: CancellationToken,
+    /// Cancelled when the node begins to shut down: then long streams and waits end.
     pub stopping: CancellationToken,
 }
 

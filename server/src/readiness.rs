@@ -42,7 +42,7 @@ pub enum NotReady {
 
 /// Whether the node should be sent calls now.
 pub fn check(node: &Node) -> Result<(), NotReady> {
-    if node.stopping.is_cancelled() {
+    if node.draining.is_cancelled() {
         return Err(NotReady::Stopping);
     }
     let status = node.status.borrow();

@@ -1,25 +1,19 @@
 //! Starts one node, runs it, and shuts it down.
 //!
 //! The parts are started in the order in which they need each other: ports, data directory, the handle of the replica,
-//! transport, replica, services. The shutdown goes the other way round: first the node reports that it is not ready, so that
-//! no more calls are sent to it; then it transfers leadership to another node; then the open calls get their responses; and
-//! only then does the replica stop.
+//! transport, replica, services. The shutdown goes the other way round (`shutdown.rs`).
 
 mod error;
 mod port;
+mod shutdown;
 
 use std::{sync::Arc, time::Duration};
 
 use axum::extract::Request;
 use prometheus_client::registry::Registry;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::{Semaphore, mpsc, watch},
-    time::timeout,
-};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tollgate_replica::{
-    call::{Call, MemberChange, Reply},
     driver::{self, Beginning, NodeConfig, Running},
     handle::{ReplicaHandle, Status, replica_handle},
     members::{Member, Members},
@@ -31,8 +25,8 @@ use tracing::{info, warn};
 
 pub use self::error::ServerError;
 use self::{
-    error::why_ended,
     port::{Port, PortsTls},
+    shutdown::Signals,
 };
 use crate::{
     access::{Access, AccessRules, openness},
@@ -49,20 +43,12 @@ use crate::{
     version::{VERSION, Versions},
 };
 
-/// How long the transfer of leadership to another node may take.
-const TRANSFER_MAX: Duration = Duration::from_secs(2);
-
-/// How long open calls may take to end; then they are cut off. Their clients retry them on other nodes.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
-
-/// How long the connections of other nodes may take to end.
-const PEERS_DRAIN_MAX: Duration = Duration::from_secs(1);
-
 /// A node that serves. Dropping it cuts everything off, as a crash would.
 pub struct Server {
     node: Node,
     replica: ReplicaHandle,
     addresses: Listen,
+    drain: Duration,
     running: Running,
     transport: Arc<Transport>,
     expelled: mpsc::Receiver<Expelled>,
@@ -125,6 +111,7 @@ impl Server {
         let router = Router::new(config.id, replica.clone(), transport.clone());
         let refused = metrics.unauthenticated.clone();
         let access = Access::new(rules, replica.status(), router.clone(), refused);
+        let stopping = CancellationToken::new();
         let node = Node {
             cluster: config.cluster.as_str().into(),
             id: config.id,
@@ -140,7 +127,8 @@ impl Server {
             traces,
             unknown_vendors: UnknownVendors::default(),
             nearest_name: Arc::new(Semaphore::new(1)),
-            stopping: CancellationToken::new(),
+            draining: stopping.child_token(),
+            stopping,
         };
         let metrics = &node.metrics;
         let client_port =
@@ -170,6 +158,7 @@ impl Server {
             node,
             replica,
             addresses,
+            drain: config.drain.0,
             running,
             transport,
             expelled,
@@ -194,57 +183,6 @@ impl Server {
     /// The threads that serve its clients.
     pub fn threads(&self) -> &Threads {
         self.pool.threads()
-    }
-
-    /// Serves until `stop`, and then shuts down in order.
-    ///
-    /// # Errors
-    ///
-    /// A fault after which the node cannot go on. The process must exit then: nothing is retried in it.
-    pub async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
-        tokio::select! {
-            () = stop => self.shut_down().await,
-            ended = &mut self.running.task => Err(why_ended(ended)),
-            Some(expelled) = self.expelled.recv() => Err(expelled.into()),
-        }
-    }
-
-    async fn shut_down(self) -> Result<(), ServerError> {
-        info!("shutting down");
-        self.node.stopping.cancel();
-        self.transfer_leadership().await;
-        if !self.client_port.close(DRAIN_MAX).await {
-            warn!("calls were still open after {DRAIN_MAX:?}; they are cut off");
-        }
-        let ended = timeout(DRAIN_MAX, self.running.shut_down()).await;
-        self.transport.close();
-        self.peer_port.close(PEERS_DRAIN_MAX).await;
-        match ended {
-            Ok(Ok(ended)) => ended?,
-            Ok(Err(gone)) => return Err(ServerError::ReplicaGone(gone.to_string())),
-            Err(_) => warn!("the replica was still busy after {DRAIN_MAX:?}; it is cut off"),
-        }
-        info!("shut down");
-        Ok(())
-    }
-
-    /// Transfers leadership while calls are still served, so that they need not wait for an election.
-    async fn transfer_leadership(&self) {
-        let status = self.node.status.borrow().clone();
-        if status.leader != Some(self.node.id) || status.members.by_id.len() < 2 {
-            return;
-        }
-        match timeout(TRANSFER_MAX, self.replica.call(Call::TransferLeadership(0))).await {
-            Ok(Ok(Reply::Changed(Ok(MemberChange::Transferred(to))))) => info!(to, "leadership handed over"),
-            answer => {
-                let reason = match answer {
-                    Ok(Ok(Reply::Changed(Err(refusal)))) => refusal.to_string(),
-                    Ok(Err(refusal)) => refusal.to_string(),
-                    _ => format!("no answer within {TRANSFER_MAX:?}"),
-                };
-                warn!(reason, "leadership could not be handed over; the other nodes will elect");
-            }
-        }
     }
 }
 
@@ -288,14 +226,7 @@ fn node_config(config: &Config) -> NodeConfig {
 ///
 /// As [`Server::start`] and [`Server::run`].
 pub async fn serve(config: Config) -> Result<(), ServerError> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
+    let signals = Signals::listen()?;
     let server = Server::start(config).await?;
-    let stop = async {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
-    server.run(stop).await
+    server.run_until(signals.first.cancelled(), signals.second.cancelled()).await
 }

@@ -41,6 +41,11 @@ const SNAPSHOT_LOG_MIN: Size = Size::mebibytes(1);
 /// Room for a snapshot beside the log.
 const DISK_RESERVE: Size = Size::mebibytes(64);
 
+/// Long enough for a few health checks of a load balancer, and shorter than the time after which Docker kills a process.
+const DRAIN: Pause = Pause::from_millis(5_000);
+/// No load balancer needs longer.
+const DRAIN_MAX: Pause = Pause::from_millis(300_000);
+
 /// Fills the defaults, or says everything that is wrong.
 pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
     let mut faults = Faults(Vec::new());
@@ -59,6 +64,7 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
         faults.add("cluster.election_timeout", range);
     }
     let connection_threads = connection_threads(settings.connection_threads, &mut faults);
+    let drain = drain(settings.drain, listen, &mut faults);
     let snapshot_log = settings.snapshot_log.unwrap_or(SNAPSHOT_LOG);
     if snapshot_log < SNAPSHOT_LOG_MIN {
         faults.add("storage.snapshot_log", format_args!("must be at least {SNAPSHOT_LOG_MIN}"));
@@ -93,6 +99,7 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
         presets,
         huge_pages: settings.huge_pages.unwrap_or(true),
         connection_threads,
+        drain,
         redirect_clients: settings.redirect_clients.unwrap_or(true),
         traces,
         log,
@@ -131,6 +138,16 @@ fn data_dir(dir: Option<PathBuf>, faults: &mut Faults) -> PathBuf {
         faults.add("node.data_dir", "is required: set it in the file, by --data-dir or by TOLLGATE_DATA_DIR");
     }
     dir
+}
+
+/// A load balancer is unlikely before a port on loopback.
+fn drain(drain: Option<Pause>, listen: Listen, faults: &mut Faults) -> Pause {
+    let is_local = listen.client.ip().to_canonical().is_loopback();
+    let drain = drain.unwrap_or(if is_local { Pause(Duration::ZERO) } else { DRAIN });
+    if drain > DRAIN_MAX {
+        faults.add("node.drain", format_args!("must be at most {DRAIN_MAX}, not {drain}"));
+    }
+    drain
 }
 
 /// A name alone: which port a client used makes no difference.

@@ -28,6 +28,7 @@ fn read_root<'i>(reader: &mut Reader<'i>, mut root: Section<'_, 'i>) -> Settings
         settings.join = reader.boolean(&mut node, "join");
         settings.huge_pages = reader.boolean(&mut node, "huge_pages");
         settings.connection_threads = reader.integer(&mut node, "connection_threads");
+        settings.drain = reader.text(&mut node, "drain");
         reader.finish(node);
     }
     if let Some(mut listen) = reader.section(&mut root, "listen") {

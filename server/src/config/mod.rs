@@ -33,6 +33,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// It starts without members, and waits until the leader of the cluster to which it was added contacts it.
     pub join: bool,
+    /// How long it serves on after it was asked to stop, while it reports that it is not ready.
+    pub drain: Pause,
     /// Where it listens.
     pub listen: Listen,
     /// Names by which clients reach this node over HTTP, beside those of the members.

@@ -119,6 +119,11 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_CONNECTION_THREADS", value_name = "N")]
     pub connection_threads: Option<u64>,
 
+    /// After SIGTERM, keep serving for this long while /readyz fails, so that a load balancer can notice. At most 5m [default: 5s,
+    /// or 0s if the client port is on loopback].
+    #[arg(long, env = "TOLLGATE_DRAIN", value_name = "DURATION")]
+    pub drain: Option<Pause>,
+
     /// Send clients to the leader. With =false, they stay on the node that they called and learn no other address, so that a
     /// load balancer can spread them over all nodes [default: true].
     #[arg(long, env = "TOLLGATE_REDIRECT_CLIENTS", num_args = 0..=1, require_equals = true, default_missing_value = "true",
@@ -177,6 +182,7 @@ impl Settings {
             snapshot_log: self.snapshot_log.or(below.snapshot_log),
             disk_reserve: self.disk_reserve.or(below.disk_reserve),
             presets: if self.presets.is_empty() { below.presets } else { self.presets },
+            drain: self.drain.or(below.drain),
             huge_pages: self.huge_pages.or(below.huge_pages),
             redirect_clients: self.redirect_clients.or(below.redirect_clients),
             connection_threads: self.connection_threads.or(below.connection_threads),

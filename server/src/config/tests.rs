@@ -80,6 +80,18 @@ fn flags_count_more_than_the_file() {
 }
 
 #[test]
+fn a_node_drains_unless_its_clients_are_local() {
+    let drain =
+        |args: &[&str]| check(flags(args).settings.over(read(GOOD).unwrap())).map(|config| config.drain);
+    assert_eq!(drain(&[]), Ok(Pause::from_millis(0)));
+    assert_eq!(drain(&["--listen-client=[::1]:7600"]), Ok(Pause::from_millis(0)));
+    assert_eq!(drain(&["--listen-client=0.0.0.0:7600"]), Ok(Pause::from_millis(5_000)));
+    assert_eq!(drain(&["--listen-client=0.0.0.0:7600", "--drain=0"]), Ok(Pause::from_millis(0)));
+    assert_eq!(drain(&["--drain=6m"]).unwrap_err()[0].to_string(), "node.drain: must be at most 5m, not 6m");
+    assert_eq!(read("[node]\ndrain = \"2s\"").unwrap().drain, Some(Pause::from_millis(2_000)));
+}
+
+#[test]
 fn connection_threads_are_bounded() {
     let count = |flag| {
         check(flags(&[flag]).settings.over(read(GOOD).unwrap())).map(|config| config.connection_threads)

@@ -44,13 +44,15 @@ impl Probe {
     /// Waits until the status differs from `last`, and returns it; returns `None` when the node has stopped.
     async fn next(&mut self, service: &str, last: Option<ServingStatus>) -> Option<ServingStatus> {
         loop {
+            let was_draining = self.node.draining.is_cancelled();
             let now = self.status_of(service);
             if Some(now) != last {
                 return Some(now);
             }
-            let stopping = self.node.stopping.clone();
+            let (draining, stopping) = (self.node.draining.clone(), self.node.stopping.clone());
             tokio::select! {
                 changed = self.node.status.changed() => changed.ok()?,
+                () = draining.cancelled(), if !was_draining => {}
                 // The change to `NOT_SERVING` is reported once; after that the status cannot change any more.
                 () = stopping.cancelled() => {
                     if self.status_of(service) == now {

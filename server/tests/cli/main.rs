@@ -8,6 +8,7 @@ mod cluster;
 mod collector;
 mod commands;
 mod demo;
+mod drain;
 mod examples;
 mod failover;
 mod history;

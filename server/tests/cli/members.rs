@@ -8,7 +8,7 @@ use std::{
 use crate::cluster::{Cluster, eventually, free_base_port, tollgate};
 
 /// A process that ends with this value.
-struct Running(Child);
+pub struct Running(pub Child);
 
 #[cfg(target_os = "linux")]
 impl Running {

@@ -63,6 +63,20 @@ async fn changes_of_health_are_told_to_those_who_watch() {
 }
 
 #[tokio::test]
+async fn a_drain_is_told_to_those_who_watch() {
+    let rig = Rig::leading(silent).await;
+    let request = HealthCheckRequest { service: String::new() };
+    let mut watched = HealthClient::new(rig.channel.clone()).watch(request).await.unwrap().into_inner();
+    let mut next = async || watched.next().await.map(|health| health.unwrap().status());
+    assert_eq!(next().await, Some(ServingStatus::Serving));
+    rig.node.draining.cancel();
+    assert_eq!(next().await, Some(ServingStatus::NotServing));
+    assert_eq!(check(&rig, "liveness").await, Ok(ServingStatus::Serving));
+    rig.node.stopping.cancel();
+    assert_eq!(next().await, None);
+}
+
+#[tokio::test]
 async fn reflection_lists_the_public_services() {
     let rig = Rig::leading(silent).await;
     let list = ServerReflectionRequest {

@@ -98,6 +98,7 @@ impl Rig {
         inbox.status.send_replace(Status { id: THIS, members: Arc::new(members()), ..Status::default() });
         let router = Router::new(THIS, handle.clone(), Arc::new(Nobody));
         let access = Access::new(AccessRules::default(), handle.status(), router.clone(), Counter::default());
+        let stopping = CancellationToken::new();
         let node = Node {
             cluster: "test".into(),
             id: THIS,
@@ -113,7 +114,8 @@ impl Rig {
             traces: Traces::default(),
             unknown_vendors: UnknownVendors::default(),
             nearest_name: Arc::new(Semaphore::new(1)),
-            stopping: CancellationToken::new(),
+            draining: stopping.child_token(),
+            stopping,
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

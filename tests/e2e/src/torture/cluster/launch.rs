@@ -39,6 +39,8 @@ impl Cluster {
         for name in settings.filter(|name| name.to_string_lossy().starts_with("TOLLGATE_")) {
             command.env_remove(name);
         }
+        // A variable, because released versions refuse the flag.
+        command.env("TOLLGATE_DRAIN", "0s");
         command.args(["server", "--cluster", "torture", "--snapshot-log", "1MiB", "--disk-reserve", "16MiB"]);
         command.args(["--node-id", &id.to_string()]).arg("--data-dir").arg(&seat.directory);
         command.args(["--listen-client", &seat.client, "--listen-peer", &seat.peer]);

@@ -1,0 +1,138 @@
+//! Runs a node until it is asked to stop, and shuts it down.
+//!
+//! First the node drains: it reports that it is not ready and transfers leadership, but serves on until load balancers have
+//! noticed. Then it closes its client port, the open calls get their responses, and only then does the replica stop.
+
+use std::{future, io, time::Duration};
+
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tollgate_replica::{
+    call::{Call, MemberChange, Reply},
+    handle::ReplicaHandle,
+};
+use tracing::{info, warn};
+
+use super::{Server, ServerError, error::why_ended};
+use crate::node::Node;
+
+/// How long the transfer of leadership to another node may take.
+const TRANSFER_MAX: Duration = Duration::from_secs(2);
+
+/// How long open calls may take to end; then they are cut off. Their clients retry them on other nodes.
+const CLOSE_MAX: Duration = Duration::from_secs(5);
+
+/// How long the connections of other nodes may take to end.
+const PEERS_CLOSE_MAX: Duration = Duration::from_secs(1);
+
+/// The first and the second SIGTERM or SIGINT of the process.
+pub(super) struct Signals {
+    pub first: CancellationToken,
+    pub second: CancellationToken,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Signals {
+    pub fn listen() -> io::Result<Signals> {
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let (first, second) = (CancellationToken::new(), CancellationToken::new());
+        let in_order = [first.clone(), second.clone()];
+        let task = tokio::spawn(async move {
+            for received in in_order {
+                tokio::select! {
+                    _ = terminate.recv() => {}
+                    _ = interrupt.recv() => {}
+                }
+                received.cancel();
+            }
+        });
+        Ok(Signals { first, second, _task: AbortOnDropHandle::new(task) })
+    }
+}
+
+impl Server {
+    /// Serves until `stop`, drains, and then shuts down in order.
+    ///
+    /// # Errors
+    ///
+    /// A fault after which the node cannot go on. The process must exit then: nothing is retried in it.
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+        self.run_until(stop, future::pending()).await
+    }
+
+    /// The same, and `hurry` ends the drain.
+    pub(super) async fn run_until(
+        mut self,
+        stop: impl Future<Output = ()>,
+        hurry: impl Future<Output = ()>,
+    ) -> Result<(), ServerError> {
+        let (node, replica, time) = (self.node.clone(), self.replica.clone(), self.drain);
+        let drained = async move {
+            stop.await;
+            drain(&node, &replica, time, hurry).await;
+        };
+        tokio::select! {
+            () = drained => self.shut_down().await,
+            ended = &mut self.running.task => Err(why_ended(ended)),
+            Some(expelled) = self.expelled.recv() => Err(expelled.into()),
+        }
+    }
+
+    async fn shut_down(self) -> Result<(), ServerError> {
+        info!("shutting down");
+        self.node.stopping.cancel();
+        // It may have been elected again while it drained.
+        transfer_leadership(&self.node, &self.replica).await;
+        if !self.client_port.close(CLOSE_MAX).await {
+            warn!("calls were still open after {CLOSE_MAX:?}; they are cut off");
+        }
+        let ended = timeout(CLOSE_MAX, self.running.shut_down()).await;
+        self.transport.close();
+        self.peer_port.close(PEERS_CLOSE_MAX).await;
+        match ended {
+            Ok(Ok(ended)) => ended?,
+            Ok(Err(gone)) => return Err(ServerError::ReplicaGone(gone.to_string())),
+            Err(_) => warn!("the replica was still busy after {CLOSE_MAX:?}; it is cut off"),
+        }
+        info!("shut down");
+        Ok(())
+    }
+}
+
+async fn drain(node: &Node, replica: &ReplicaHandle, time: Duration, hurry: impl Future<Output = ()>) {
+    if time.is_zero() {
+        return;
+    }
+    info!("draining for {time:?}: not ready, but still serving; a second signal stops the node now");
+    node.draining.cancel();
+    let waited = async {
+        tokio::select! {
+            () = sleep(time) => {}
+            () = hurry => {}
+        }
+    };
+    tokio::join!(waited, transfer_leadership(node, replica));
+}
+
+/// Transfers leadership while calls are still served, so that they need not wait for an election.
+async fn transfer_leadership(node: &Node, replica: &ReplicaHandle) {
+    let status = node.status.borrow().clone();
+    if status.leader != Some(node.id) || status.members.by_id.len() < 2 {
+        return;
+    }
+    match timeout(TRANSFER_MAX, replica.call(Call::TransferLeadership(0))).await {
+        Ok(Ok(Reply::Changed(Ok(MemberChange::Transferred(to))))) => info!(to, "leadership handed over"),
+        answer => {
+            let reason = match answer {
+                Ok(Ok(Reply::Changed(Err(refusal)))) => refusal.to_string(),
+                Ok(Err(refusal)) => refusal.to_string(),
+                _ => format!("no answer within {TRANSFER_MAX:?}"),
+            };
+            warn!(reason, "leadership could not be handed over; the other nodes will elect");
+        }
+    }
+}
