@@ -6,13 +6,14 @@ use std::{env, fs, path::Path};
 
 use prost::Message;
 
-const PUBLIC: [&str; 6] = [
+const PUBLIC: [&str; 7] = [
     "tollgate/v1/permit.proto",
     "tollgate/v1/resource.proto",
     "tollgate/v1/plan.proto",
     "tollgate/v1/history.proto",
     "tollgate/v1/cluster.proto",
     "tollgate/v1/token.proto",
+    "tollgate/v1/backup.proto",
 ];
 const PRIVATE: [&str; 1] = ["tollgate/peer/v1/peer.proto"];
 

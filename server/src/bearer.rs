@@ -35,6 +35,11 @@ impl Bearer {
     pub fn reads_everything(&self) -> bool {
         self.token.permissions.reading && self.token.covers_everything()
     }
+
+    /// Whether they may change whatever there is.
+    pub fn administers_everything(&self) -> bool {
+        self.token.permissions.administration && self.token.covers_everything()
+    }
 }
 
 /// Whether the current request comes from somebody who may not read everything.

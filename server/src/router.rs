@@ -16,6 +16,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 use tollgate_limiter::{LogVersion, PermitId};
 use tollgate_replica::{
+    backup::StateCopy,
     call::{Call, ReplicaError},
     clock::Deadline,
     handle::{ReplicaHandle, Status},
@@ -82,6 +83,11 @@ impl Router {
     /// Gives back a permit that reached nobody, at whichever node leads.
     pub fn give_back(&self, permit: PermitId) {
         self.replica.give_back(permit);
+    }
+
+    /// A copy of this node's own state. `None` if its replica has ended.
+    pub async fn copy_state(&self) -> Option<StateCopy> {
+        self.replica.copy_state().await
     }
 
     /// Sends a call to this node's own replica, even if another node leads.

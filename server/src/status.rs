@@ -4,9 +4,10 @@
 use std::{collections::HashMap, fmt, time::Duration};
 
 use tollgate_definitions::message::{Invalid, duration};
-use tollgate_limiter::{CommandError, Nanos, Violation};
+use tollgate_limiter::{CommandError, Nanos, RestoreError, Violation};
 use tollgate_proto::v1;
 use tollgate_replica::{
+    backup::ExportError,
     call::{FullQueue, MemberRefusal, ReplicaError},
     handle::OVERLOADED_RETRY_AFTER,
 };
@@ -271,6 +272,13 @@ impl From<CommandError> for Failure {
             CommandError::PermitNotFound => failure(Code::NotFound, "PERMIT_NOT_FOUND"),
             CommandError::PermitEnded => failure(Code::FailedPrecondition, "PERMIT_ENDED"),
             CommandError::PermitWithoutLease => failure(Code::FailedPrecondition, "PERMIT_WITHOUT_LEASE"),
+            CommandError::Restore(RestoreError::NotEmpty(_)) => {
+                failure(Code::FailedPrecondition, "CLUSTER_NOT_EMPTY")
+            }
+            CommandError::Restore(RestoreError::Interrupted) => failure(Code::Aborted, "RESTORE_INTERRUPTED"),
+            CommandError::Restore(RestoreError::Unusable(_)) => {
+                Invalid::field("data", rejection.to_string()).into()
+            }
             CommandError::TokenExists => failure(Code::AlreadyExists, "TOKEN_EXISTS"),
             CommandError::TokenNotFound => failure(Code::NotFound, "TOKEN_NOT_FOUND"),
             CommandError::TooManyTokens { .. } => {
@@ -281,6 +289,15 @@ impl From<CommandError> for Failure {
                     .with(Detail::Quota(format!("token:{of}")))
             }
             CommandError::KeyDisabled => failure(Code::FailedPrecondition, "KEY_DISABLED"),
+        }
+    }
+}
+
+impl From<ExportError> for Failure {
+    fn from(error: ExportError) -> Failure {
+        match error {
+            ExportError::NoState => Failure::new(Code::FailedPrecondition, "NO_STATE", error),
+            _ => Failure::new(Code::Internal, "INTERNAL", error),
         }
     }
 }

@@ -135,6 +135,9 @@ fn conflict(reason: &str) -> Option<&'static str> {
         "QUORUM_LOST" => {
             Some("Nothing was changed. `tollgate cluster status` shows which nodes can be reached.")
         }
+        "CLUSTER_NOT_EMPTY" => {
+            Some("Nothing was changed. Found a new cluster, or check --nodes (TOLLGATE_NODES).")
+        }
         "CHANGE_IN_PROGRESS" => Some("`tollgate cluster status` shows when the other change is done."),
         _ => None,
     }

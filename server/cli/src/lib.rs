@@ -2,6 +2,7 @@
 //! error, with what to do about them; the exit code says whether the command succeeded, and if not, why.
 
 mod acquire;
+pub mod backup;
 #[cfg(feature = "tools")]
 mod bench;
 mod cluster;
@@ -18,6 +19,7 @@ mod remote;
 mod renew;
 mod report;
 mod resource;
+pub mod restore;
 mod results;
 mod run;
 mod table;

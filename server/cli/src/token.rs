@@ -55,7 +55,7 @@ enum Allowed {
     Permits,
     /// Read definitions and usage, and estimate work.
     Reading,
-    /// Change resources. With `**`, also change members and tokens.
+    /// Read and change definitions. With `**`, also change members and tokens, back up and restore.
     Administration,
 }
 

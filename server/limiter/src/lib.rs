@@ -12,6 +12,7 @@
 //! * [`state`]: what is replicated. Resources with their counters, permits, slots, request ids.
 //! * [`apply`]: how a command changes the state, one file a command.
 //! * [`rules`]: which behaviour an entry of the log asks for, where versions differ.
+//! * [`backup`]: the file from which another cluster restores the state.
 //! * [`estimate`]: how long work would take, found out by carrying it out on a copy.
 //!
 //! **Invariant:** the limiter sees time only as the stamp in the entry. **Invariant:** leases expire only in `apply`.
@@ -40,6 +41,7 @@
 #![deny(clippy::float_arithmetic)]
 
 pub mod apply;
+pub mod backup;
 pub mod counter;
 pub mod estimate;
 pub mod log_version;

@@ -74,6 +74,9 @@ impl LogVersion {
     /// A renamed limit keeps its state.
     pub const RENAMED_LIMITS_KEEP_THEIR_STATE: LogVersion = LogVersion(3);
 
+    /// A cluster without resources can restore a backup.
+    pub const BACKUPS_ARE_RESTORED: LogVersion = LogVersion(3);
+
     pub(crate) fn are_first(&self) -> bool {
         *self == LogVersion::FIRST
     }

@@ -122,6 +122,16 @@ impl ClusterClock {
         self.anchor = Some(Anchor { stamp, monotonic: before, term });
     }
 
+    /// The state's time was `state` when this leader's monotonic clock showed `monotonic`. A restore moves that time forward, and the
+    /// clock continues from there.
+    pub fn keep_up(&mut self, state: Stamp, monotonic: Nanos) {
+        if let Some(anchor) = &mut self.anchor
+            && anchor.stamp.after(monotonic.saturating_sub(anchor.monotonic)).cluster < state.cluster
+        {
+            (anchor.stamp, anchor.monotonic) = (state, monotonic);
+        }
+    }
+
     /// Gives the clock of a leader an anchor, if it has none: the outage is measured by the wall clocks of a quorum of `voters`,
     /// which showed at most `wall_at_most` at `state`. A new cluster begins at zero, with their wall time. Returns what the clocks
     /// show at most now, if time runs. While that is not known, time does not run: the beginning of the next outage would not be

@@ -10,10 +10,11 @@ use std::{
 };
 
 use raft::eraftpb::Message;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tollgate_limiter::{LogVersion, Nanos, PermitId, Tokens, WallTime};
 
 use super::{
+    backup::StateCopy,
     call::{Call, CallNumber, OpenCall, ReplicaError},
     fair_semaphore::FairSemaphore,
     members::{Members, NodeId},
@@ -105,6 +106,7 @@ pub struct ReplicaHandle {
     peer_events: mpsc::Sender<PeerEvent>,
     status: watch::Receiver<Status>,
     readers: mpsc::Sender<SyncSender<Figures>>,
+    copiers: mpsc::Sender<oneshot::Sender<StateCopy>>,
 }
 
 /// Sends calls to the replica, and cancels them.
@@ -136,6 +138,8 @@ pub struct ReplicaInbox {
     pub status: watch::Sender<Status>,
     /// Requests to read the figures.
     pub readers: mpsc::Receiver<SyncSender<Figures>>,
+    /// Requests for a copy of the state.
+    pub copiers: mpsc::Receiver<oneshot::Sender<StateCopy>>,
 }
 
 /// A new handle, and the inbox from which the driver serves it.
@@ -145,6 +149,7 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
     let (peer_events, peer_events_in) = mpsc::channel(PEER_EVENTS_QUEUED_MAX);
     let (status_out, status) = watch::channel(Status::default());
     let (readers, readers_in) = mpsc::channel(READERS_QUEUED_MAX);
+    let (copiers, copiers_in) = mpsc::channel(1);
     let sender = Arc::new(CallSender {
         calls,
         numbers: AtomicU64::new(0),
@@ -152,13 +157,14 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
         places: FairSemaphore::new(CALLS_OPEN_MAX),
     });
     (
-        ReplicaHandle { sender, peer_events, status, readers },
+        ReplicaHandle { sender, peer_events, status, readers, copiers },
         ReplicaInbox {
             calls: calls_in,
             abandoned: abandoned_in,
             peer_events: peer_events_in,
             status: status_out,
             readers: readers_in,
+            copiers: copiers_in,
         },
     )
 }
@@ -226,6 +232,13 @@ impl ReplicaHandle {
         let (reader, figures) = sync_channel(1);
         self.readers.try_send(reader).ok()?;
         figures.recv_timeout(FIGURES_TIMEOUT).ok()
+    }
+
+    /// A copy of this node's state, leader or not, at the replica's next tick. `None` if the replica has ended.
+    pub async fn copy_state(&self) -> Option<StateCopy> {
+        let (copier, copy) = oneshot::channel();
+        self.copiers.send(copier).await.ok()?;
+        copy.await.ok()
     }
 
     /// The replica's current status, and a way to wait for changes.

@@ -19,6 +19,7 @@
 //! Beside that way:
 //!
 //! * [`peers`] is the interface to the other nodes, which the transport implements.
+//! * [`backup`] exports the state of a running node, or of a data directory.
 //! * [`fair_semaphore`] shares the queue of calls between those who call.
 //! * [`digests`] compares this node's state with the leader's, and [`fatal`] lists what stops the process.
 //! * [`clock`] is the only file that reads a clock. [`echoes`] bounds how old a peer's clock reading is.
@@ -26,6 +27,7 @@
 //! * [`pieces`] buffers a snapshot while it is encoded, without ever moving it.
 //! * [`slog_drain`] passes the log messages of the raft crate on to `tracing`.
 
+pub mod backup;
 pub mod call;
 pub mod clock;
 pub mod cluster_time;

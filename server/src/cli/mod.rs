@@ -45,6 +45,10 @@ enum Command {
     Demo(demo::Args),
     #[command(flatten)]
     Ask(tollgate_cli::Command),
+    /// Writes the definitions, tokens, states of keys, pauses and use into one file.
+    Backup(tollgate_cli::backup::Args),
+    /// Restores a backup into a cluster without resources. Stop the old cluster first.
+    Restore(tollgate_cli::restore::Args),
     /// Creates a certificate authority and certificates for a small cluster.
     Cert(cert::Args),
     /// Prints a shell completion script.
@@ -73,6 +77,10 @@ impl Cli {
             #[cfg(feature = "tools")]
             Command::Demo(args) => demo::run(args).await,
             Command::Ask(command) => command.run().await,
+            Command::Backup(args) => {
+                tollgate_cli::backup::run(args, tollgate_replica::backup::of_data_dir).await
+            }
+            Command::Restore(args) => tollgate_cli::restore::run(args).await,
             Command::Cert(args) => cert::run(args),
             Command::Completions(args) => completions::run(&args),
         }

@@ -3,6 +3,7 @@
 
 mod acquire_all;
 mod answer;
+mod backup;
 mod batch;
 mod cluster;
 mod connection_wait_limit;
@@ -27,9 +28,10 @@ pub(crate) mod tests;
 use std::sync::Arc;
 
 use tollgate_proto::v1::{
-    self, cluster_service_server::ClusterServiceServer, history_service_server::HistoryServiceServer,
-    permit_service_server::PermitServiceServer, planning_service_server::PlanningServiceServer,
-    resource_service_server::ResourceServiceServer, token_service_server::TokenServiceServer,
+    self, backup_service_server::BackupServiceServer, cluster_service_server::ClusterServiceServer,
+    history_service_server::HistoryServiceServer, permit_service_server::PermitServiceServer,
+    planning_service_server::PlanningServiceServer, resource_service_server::ResourceServiceServer,
+    token_service_server::TokenServiceServer,
 };
 use tonic::service::RoutesBuilder;
 use tonic_health::pb::health_server::HealthServer;
@@ -70,6 +72,10 @@ pub fn services(node: Node) -> Services {
         )
         .add_service(
             HistoryServiceServer::new(history::History::new(node.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            BackupServiceServer::new(backup::Backups::new(node.clone()))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(HealthServer::new(health::Probe::new(node)))

@@ -23,7 +23,7 @@ async fn cluster() -> (Cluster, Client) {
     (cluster, administrator)
 }
 
-fn token(name: &str, resources: &str, permissions: &[Permission]) -> Token {
+pub fn token(name: &str, resources: &str, permissions: &[Permission]) -> Token {
     Token {
         name: name.to_owned(),
         resources: vec![resources.to_owned()],
@@ -32,7 +32,7 @@ fn token(name: &str, resources: &str, permissions: &[Permission]) -> Token {
     }
 }
 
-fn code<T>(result: Result<T, Error>) -> Option<Code> {
+pub fn code<T>(result: Result<T, Error>) -> Option<Code> {
     match result {
         Err(Error::Other(status)) => Some(status.code()),
         _ => None,

@@ -1,5 +1,6 @@
 //! Resources and members, in the words of the wire ([`v1`]), with the client's failover.
 
+mod backup;
 pub(crate) mod definition;
 pub(crate) mod held_slot;
 pub(crate) mod pause_order;

@@ -77,7 +77,7 @@ async fn over_http1(
     purpose: Purpose,
     request: Request<Body>,
 ) -> Result<Response<Body>, StdError> {
-    if request.uri().path().ends_with("/StreamPermits") {
+    if ["/StreamPermits", "/ExportBackup"].iter().any(|stream| request.uri().path().ends_with(stream)) {
         return Err(ConnectError(STREAM_NEEDS_HTTP2.into()).into());
     }
     route.call_over_http1(purpose, request).await

@@ -37,6 +37,14 @@ pub(super) fn fold_answer(digest: u64, answer: &CommandResult) -> u64 {
         Ok(CommandOutcome::Reported(shut_for)) => fold(fold(digest, 10), shut_for.0),
         Ok(CommandOutcome::TokenCreated(id)) => fold(fold(digest, 11), id.0),
         Ok(CommandOutcome::TokenRevoked) => fold(digest, 12),
+        Ok(CommandOutcome::Restoring(restored)) => {
+            restored.iter().fold(fold(digest, 13), |digest, restored| {
+                fold(
+                    fold(fold(digest, restored.resources), restored.tokens),
+                    restored.use_unknown_until.0.cast_unsigned(),
+                )
+            })
+        }
         Err(rejection) => fold(digest, 16 + kind(rejection)),
     }
 }
@@ -104,6 +112,7 @@ fn kind(rejection: &CommandError) -> u64 {
         CommandError::TooManyCoalescedCalls { .. } => 14,
         CommandError::TooManyLeases { .. } => 15,
         CommandError::TooManyCounters { .. } => 16,
+        CommandError::Restore(_) => 30,
         CommandError::TokenExists => 17,
         CommandError::TokenNotFound => 18,
         CommandError::TooManyTokens { .. } => 19,

@@ -15,6 +15,7 @@ mod acquire;
 mod alternatives;
 mod arrival;
 mod availability;
+mod backup;
 pub(crate) mod budget;
 mod budget_claim;
 mod budget_debit;
@@ -39,6 +40,7 @@ mod renew;
 mod report;
 mod request;
 mod resources;
+mod restore;
 mod spelling;
 mod tokens;
 mod usage;
@@ -67,7 +69,7 @@ use crate::{
         CallChange, CircuitChange, CircuitState, ClusterTime, Command, CommandResult, PermitId, RequestId,
         ResourceName, ResourcePattern, Stamp, StoredResource, Tokens,
     },
-    state::{ByToken, Permits, READ_AHEAD, RequestIds, Resources, ResultEnds},
+    state::{ByToken, Permits, READ_AHEAD, RequestIds, Resources, Restore, ResultEnds},
 };
 
 /// The state machine. Cloning is cheap (the copies share what neither has changed since), so that a snapshot can be
@@ -96,6 +98,9 @@ pub struct Limiter {
     result_ends: ResultEnds,
     #[cbor(n(8), default)]
     circuits_opened: u64,
+    /// The last restore of a backup, or the one under way.
+    #[n(16)]
+    restore: Option<Restore>,
     #[cbor(skip)]
     counter_bytes: CounterBytes,
     /// The resources that the bearers of tokens created.
@@ -331,6 +336,7 @@ impl Limiter {
             Command::SetKeyState(order) => self.set_key_state(order),
             Command::InvalidateResults(order) => self.invalidate_results(order),
             Command::Report(report) => self.report(report),
+            Command::Restore(piece) => self.restore(piece),
             Command::CreateToken(token) => self.create_token(token),
             Command::RevokeToken(name) => self.revoke_token(name),
         }

@@ -33,6 +33,7 @@ impl Limiter {
         state.spoken_after = self.permits_granted;
         let stored = state.stored(self.now.cluster);
         self.resources.insert(Shared::new(state));
+        self.abandon_restore();
         Ok(CommandOutcome::Stored(stored))
     }
 

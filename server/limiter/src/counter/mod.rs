@@ -19,6 +19,7 @@ use crate::model::{LimitKind, Nanos};
 
 mod calendar;
 mod calendar_window;
+mod counts_for;
 mod debit;
 mod dips;
 mod first_request_window;
@@ -32,6 +33,7 @@ mod sliding_window;
 mod slots;
 mod token_bucket;
 
+pub(crate) use counts_for::counts_for;
 pub use debit::Debit;
 pub use rate::RateCounter;
 pub use share::Covered;

@@ -8,8 +8,8 @@ use crate::log_version::LogVersion;
 
 use super::{
     Alternative, Anchor, CallResult, CoalesceKey, Dimension, InvalidateResults, Label, Limit, LimitKind,
-    Nanos, PauseResource, Report, RequestId, Resource, ResourceName, ResumeResource, SetKeyState, Token,
-    TokenId, TokenName, VendorAnswer,
+    Nanos, PauseResource, Report, RequestId, Resource, ResourceName, RestorePiece, ResumeResource,
+    SetKeyState, Token, TokenId, TokenName, VendorAnswer,
 };
 
 /// A change, as the log carries it. Everything in it was checked as far as it can be without the state.
@@ -53,6 +53,9 @@ pub enum Command {
     /// Apply how a call ended and what the vendor answered.
     #[n(12)]
     Report(#[n(0)] Box<Report>),
+    /// Store a piece of a backup, and restore the backup if it is complete.
+    #[n(20)]
+    Restore(#[n(0)] Box<RestorePiece>),
     /// Add a token.
     #[n(15)]
     CreateToken(#[n(0)] Box<Token>),
@@ -80,6 +83,7 @@ impl Command {
             Command::CreateResource(resource, _) => resource,
             Command::UpdateResource(update) => &update.resource,
             Command::CreateToken(_) | Command::RevokeToken(_) => return LogVersion::TOKENS,
+            Command::Restore(_) => return LogVersion::BACKUPS_ARE_RESTORED,
             _ => return LogVersion::FIRST,
         };
         let follows_months = |limit: &Limit| match &limit.kind {

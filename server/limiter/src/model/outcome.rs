@@ -5,7 +5,8 @@ use smallvec::SmallVec;
 
 use super::{
     BudgetCause, BudgetName, CallScope, CircuitStatus, KeyStatus, Label, LimitName, Nanos, PaceStatus, Pause,
-    PermitId, Resource, ResourceName, SharedResult, TokenId, TokenQuota, VendorStatus, Violation,
+    PermitId, Resource, ResourceName, RestoreError, Restored, SharedResult, TokenId, TokenQuota,
+    VendorStatus, Violation,
 };
 
 /// The answer to one command: the outcome, or why the command could not be carried out. A rejection changes nothing.
@@ -41,6 +42,9 @@ pub enum CommandOutcome {
     /// So many results were invalidated.
     #[n(9)]
     Invalidated(#[n(0)] u64),
+    /// A piece of a backup was stored. If it was the last one: what was restored.
+    #[n(20)]
+    Restoring(#[n(0)] Option<Box<Restored>>),
     /// There is a new token.
     #[n(10)]
     TokenCreated(#[n(0)] TokenId),
@@ -341,6 +345,10 @@ pub enum CommandError {
     #[error("there is a token of that name, or for that certificate, already: revoke it first")]
     #[n(17)]
     TokenExists,
+    /// A backup cannot be restored.
+    #[error("{0}")]
+    #[n(30)]
+    Restore(#[n(0)] RestoreError),
     /// No token of that name.
     #[error("there is no token of that name")]
     #[n(18)]

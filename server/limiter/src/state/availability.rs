@@ -105,6 +105,21 @@ impl Availability {
         self.set_pause(key, Some(PausedUntil { until, reason: pause.reason.clone() }));
     }
 
+    /// Pauses the resource as a whole until then, unless an operator has paused it for longer.
+    pub(crate) fn pause_at_least(&mut self, until: ClusterTime, reason: Label) {
+        if self.pause.as_ref().is_none_or(|pause| pause.until.is_some_and(|end| end < until)) {
+            self.pause = Some(PausedUntil { until: Some(until), reason });
+        }
+    }
+
+    /// Moves the ends of all pauses.
+    pub(crate) fn postpone_pauses(&mut self, by: Nanos) {
+        let of_keys = self.keys.values_mut().flat_map(|own| [&mut own.pause, &mut own.vendor_pause]);
+        for pause in of_keys.chain([&mut self.pause, &mut self.vendor_pause]).flatten() {
+            pause.until = pause.until.map(|until| until + by);
+        }
+    }
+
     /// Ends the operator's pause of the key, if there is one; an empty key means the resource as a whole. Also ends the
     /// vendor's pause, since an operator may know better.
     pub(crate) fn resume(&mut self, key: &Label) {

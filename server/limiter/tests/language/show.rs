@@ -24,6 +24,7 @@ pub fn answer(answer: &CommandResult) -> String {
         Ok(CommandOutcome::Invalidated(1)) => "a result is gone".into(),
         Ok(CommandOutcome::Invalidated(count)) => format!("{count} results are gone"),
         Ok(CommandOutcome::TokenCreated(id)) => format!("token {}", id.0),
+        Ok(CommandOutcome::Restoring(restored)) => format!("restored {restored:?}"),
         Ok(CommandOutcome::TokenRevoked) => "revoked".into(),
         Ok(CommandOutcome::Reported(shut_for)) if shut_for.is_zero() => "reported".into(),
         Ok(CommandOutcome::Reported(shut_for)) => format!("reported, shut for {shut_for}"),

@@ -147,6 +147,8 @@ impl Call {
             Call::Command { command: Command::Renew(_), .. } => true,
             // The second one finds less to drop.
             Call::Command { command: Command::InvalidateResults(_), .. } => true,
+            // It has an id and an offset.
+            Call::Command { command: Command::Restore(_), .. } => true,
             // The second one finds it removed.
             Call::RemoveMember(_) => true,
             // Only by its permit can a repeated report be recognised.

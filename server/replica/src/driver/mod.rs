@@ -215,6 +215,9 @@ impl Driver {
             // Skip readers that have given up.
             let _ = reader.try_send(self.replica.figures(clock::read()));
         }
+        if let Ok(copier) = self.inbox.copiers.try_recv() {
+            let _ = copier.send(self.replica.copy_state());
+        }
         Ok(())
     }
 

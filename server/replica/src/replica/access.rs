@@ -66,17 +66,19 @@ impl<C> Replica<C> {
                 Command::PauseResource(order) => check_on(token, Administration, &order.resource),
                 Command::ResumeResource(order) => check_on(token, Administration, &order.resource),
                 Command::SetKeyState(order) => check_on(token, Administration, &order.resource),
-                Command::CreateToken(_)
+                Command::Restore(_)
+                | Command::CreateToken(_)
                 | Command::RevokeToken(_)
                 // These three are no calls of clients.
                 | Command::GiveBack(_)
                 | Command::AcquireFrom { .. } => check_everywhere(token, Administration),
             },
             Call::Query(query) => match query {
-                Query::Resource(name) | Query::Usage { name, .. } => check_on(token, Reading, name),
+                Query::Resource(name) => check_on(token, for_definitions(token), name),
+                Query::Usage { name, .. } => check_on(token, Reading, name),
                 Query::Resources { within, .. } => {
                     within.clone_from(&token.resources);
-                    check_permission(token, Reading)
+                    check_permission(token, for_definitions(token))
                 }
                 Query::History { resource: Some(name), .. } => check_on(token, Reading, name),
                 Query::History { resource: None, within, .. } => {
@@ -135,6 +137,11 @@ fn name_token(token: TokenId, call: &mut Call) {
         Call::Command { command: Command::CreateResource(_, created_by), .. } => *created_by = Some(token),
         _ => {}
     }
+}
+
+/// The permission by which the token reads definitions. To change one, its bearer must read it first.
+fn for_definitions(token: &Token) -> Permission {
+    if token.permissions.administration { Permission::Administration } else { Permission::Reading }
 }
 
 fn check_acquire(token: &Token, acquire: &Acquire) -> Result<(), Refused> {

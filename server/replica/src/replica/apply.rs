@@ -113,6 +113,8 @@ impl<C> Replica<C> {
                 before: arrived_at,
                 is_present: is_of_this_term && index > self.last_old_index,
             });
+        } else if self.machine.limiter().now().cluster > entry.stamp.cluster {
+            self.clock.keep_up(self.machine.limiter().now(), arrived_at);
         }
         if let Some(proposal) = proposal {
             self.reply_to_callers(proposal, &mut answers, registered, now);

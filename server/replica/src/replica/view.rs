@@ -4,6 +4,7 @@ use tollgate_limiter::Stamp;
 
 use super::{
     super::{
+        backup::StateCopy,
         call::{ClusterView, MemberView},
         handle::Status,
         members::NodeId,
@@ -25,6 +26,15 @@ impl<C> Replica<C> {
             members: self.machine.members().clone(),
             tokens: self.machine.limiter().tokens().clone(),
         }
+    }
+
+    /// The state and the entries that follow it, for a backup.
+    pub fn copy_state(&self) -> StateCopy {
+        let unapplied =
+            self.node.store().newest_first().take_while(|entry| entry.index > self.machine.index());
+        let mut entries: Vec<_> = unapplied.cloned().collect();
+        entries.reverse();
+        StateCopy { machine: self.machine.clone(), entries }
     }
 
     /// The entry up to which the last snapshot reaches.

@@ -249,6 +249,7 @@ fn changed_by(command: &Command) -> Option<&ResourceName> {
         | Command::Renew(_)
         | Command::Release(_)
         | Command::GiveBack(_)
+        | Command::Restore(_)
         | Command::CreateToken(_)
         | Command::RevokeToken(_)
         | Command::Report(_) => None,

@@ -71,6 +71,15 @@ impl DataDir {
         Ok(DataDir { path: path.into(), identity, _lock: lock })
     }
 
+    /// Creates a directory at `path` with the identity of `original`, to read a copy of its files. No node may run on it.
+    pub(crate) fn copy(original: &Path, path: &Path) -> Result<DataDir, DataDirError> {
+        let identity_path = original.join(IDENTITY);
+        let text = fs::read_to_string(&identity_path).map_err(io_error(&identity_path))?;
+        let identity = IdentityFile::parse(&text, original, &identity_path)?;
+        create_private_dir(path).map_err(io_error(path))?;
+        Ok(DataDir { path: path.into(), identity, _lock: lock(path)? })
+    }
+
     /// The cluster and the node that it belongs to.
     pub fn identity(&self) -> &Identity {
         &self.identity

@@ -1,0 +1,81 @@
+//! Backups of a cluster, with the client's failover.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tollgate_proto::v1::{self, backup_service_client::BackupServiceClient};
+use tonic::Response;
+
+use super::Cluster;
+use crate::{
+    error::Error,
+    transport::attempt::{Repeat, RetryBudget},
+};
+
+/// The largest piece that a cluster takes.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// The nodes of a new cluster need a moment to learn each other's versions.
+const UPGRADE_POLL: Duration = Duration::from_millis(100);
+
+impl Cluster<'_> {
+    /// Returns a backup file. The whole file must arrive within the client's deadline. Needs HTTP/2.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when the node has no state yet.
+    pub async fn back_up(&self, request: v1::ExportBackupRequest) -> Result<Vec<u8>, Error> {
+        let answered = self.client.call(RetryBudget::computing(self.client.deadline()), move |attempt| {
+            let request = attempt.request(request);
+            async move {
+                let response = BackupServiceClient::new(attempt.channel).export_backup(request).await?;
+                let (metadata, mut pieces, extensions) = response.into_parts();
+                let mut file = Vec::new();
+                while let Some(piece) = pieces.message().await? {
+                    file.extend(piece.data);
+                }
+                Ok(Response::from_parts(metadata, file, extensions))
+            }
+        });
+        Ok(answered.await?.message)
+    }
+
+    /// Restores a backup file into a cluster without resources, completely or not at all. The use after the backup is unknown. With
+    /// `pause`, each resource is paused until that use can no longer count against its limits.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] when the cluster has resources; [`Error::Invalid`] when the file is no backup, or is damaged.
+    pub async fn restore(&self, file: &[u8], pause: bool) -> Result<v1::RestoredBackup, Error> {
+        let restore_id = rand::random_range(1..=u64::MAX);
+        for (offset, data) in (0..).step_by(PIECE_BYTES).zip(file.chunks(PIECE_BYTES)) {
+            let piece =
+                v1::RestoreBackupRequest { restore_id, offset, data: data.to_vec(), no_pause: !pause };
+            if let Some(restored) = self.send_when_upgraded(piece).await?.restored {
+                return Ok(restored);
+            }
+        }
+        Err(Error::invalid("file", "ends too early"))
+    }
+
+    async fn send_when_upgraded(
+        &self,
+        piece: v1::RestoreBackupRequest,
+    ) -> Result<v1::RestoreBackupResponse, Error> {
+        let budget = || RetryBudget::at_once(self.client.deadline(), Repeat::Freely);
+        let end = budget().end();
+        loop {
+            let piece = piece.clone();
+            let answered = self.client.call(budget(), move |attempt| {
+                let request = attempt.request(piece.clone());
+                async move { BackupServiceClient::new(attempt.channel).restore_backup(request).await }
+            });
+            match answered.await.map_err(Error::from) {
+                Err(Error::Conflict { reason, .. })
+                    if reason == "NOT_ALL_UPGRADED" && Instant::now() < end =>
+                {
+                    sleep(UPGRADE_POLL).await;
+                }
+                answered => return answered.map(|answered| answered.message),
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! `tollgate restore`.
+
+use std::{path::PathBuf, process::ExitCode, time::Duration};
+
+use jiff::Timestamp;
+use serde_json::json;
+use tollgate_client::v1::RestoredBackup;
+use tollgate_limiter::backup;
+
+use super::{
+    Code, Failure, Remote,
+    backup::{head_json, head_text},
+    duration, input,
+    output::wire_seconds,
+};
+
+/// The arguments of the command.
+#[derive(Debug, clap::Args)]
+#[group(id = "restore")]
+pub struct Args {
+    /// The file that `tollgate backup` wrote; `-` reads standard input.
+    file: PathBuf,
+
+    /// Grant at once, and risk exceeding the vendors' limits. The use after the backup is unknown, so by default each resource is
+    /// paused for its longest window or lease.
+    #[arg(long)]
+    no_pause: bool,
+
+    #[command(flatten)]
+    remote: Remote,
+}
+
+/// Restores the backup, and says what that promises the vendors.
+///
+/// # Errors
+///
+/// What went wrong, and what to do about it.
+pub async fn run(args: Args) -> Result<ExitCode, Failure> {
+    let Args { file: path, no_pause, remote } = args;
+    let file = input::read(&path)?;
+    let head = backup::check(&file).map_err(|unusable| {
+        let advice = match unusable {
+            backup::Unusable::Foreign => {
+                "Nothing was changed. For definitions in TOML, use `tollgate resource apply`."
+            }
+            _ => "Nothing was changed.",
+        };
+        Failure::with(Code::Usage, format!("{} {unusable}", path.display())).advise(advice)
+    })?;
+    let restored = remote.client()?.cluster().restore(&file, !no_pause).await?;
+    // Rounded up: the time is a promise.
+    let until = restored
+        .use_unknown_until
+        .and_then(|at| Timestamp::from_second(at.seconds + 1).ok())
+        .unwrap_or_default();
+    remote.output.print(
+        || format!("restored {}\n{}", head_text(&head), consequences(&restored, until, no_pause).join("\n")),
+        || {
+            json!({
+                "backup": head_json(&head),
+                "tokens_added": restored.tokens,
+                "tokens_skipped": restored.tokens_skipped,
+                "paused": !no_pause,
+                "use_unknown_until": until.to_string(),
+                "use_aged_by_seconds": wire_seconds(restored.use_aged_by),
+            })
+        },
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn consequences(restored: &RestoredBackup, until: Timestamp, no_pause: bool) -> Vec<String> {
+    let mut lines = match no_pause {
+        true => vec![format!("Use after the backup is unknown: until {until}, workers may exceed a vendor's limit by that use.")],
+        false => vec![
+            format!("Use after the backup is unknown, so each resource is paused until it no longer counts, the last until {until}."),
+            "If the old cluster has stopped, no limit is exceeded. `tollgate resource resume NAME` ends a pause at that risk.".to_owned(),
+        ],
+    };
+    let aged_by = restored.use_aged_by.map(duration::from_wire).unwrap_or_default();
+    if aged_by >= Duration::from_secs(1) {
+        let aged_by = duration::human(aged_by);
+        lines.push(format!(
+            "This cluster is older than that of the backup, so the restored use expires {aged_by} too early."
+        ));
+    }
+    if restored.tokens_skipped > 0 {
+        let skipped = restored.tokens_skipped;
+        lines.push(format!(
+            "Tokens skipped because their name or credential is taken, or for lack of room: {skipped}."
+        ));
+    }
+    lines.push(
+        "All earlier permits have ended. New permit ids and slot generations are higher than theirs."
+            .to_owned(),
+    );
+    lines.push(
+        "Repeat the changes since the backup: a token that you revoked since then is valid again.".to_owned(),
+    );
+    lines
+}

@@ -1,0 +1,105 @@
+//! Restores a [backup](crate::backup) into a cluster without resources.
+//!
+//! The file passes through the log in pieces, which are decoded beside the state ([`Staging`]). The last piece makes them the
+//! state in one step, so a restore happens completely or not at all.
+
+use std::collections::BTreeSet;
+
+use super::Limiter;
+use crate::{
+    backup::{self, Head},
+    model::{
+        CommandError, CommandOutcome, CommandResult, RestoreError, RestorePiece, Restored, Token, WallTime,
+    },
+    state::{Restore, Staging},
+};
+
+impl Limiter {
+    pub(super) fn restore(&mut self, piece: &RestorePiece) -> CommandResult {
+        let restored = self.store_piece(piece).map_err(CommandError::Restore)?;
+        Ok(CommandOutcome::Restoring(restored.map(Box::new)))
+    }
+
+    /// Frees the pieces of a restore that cannot be completed any more.
+    pub(super) fn abandon_restore(&mut self) {
+        self.restore.take_if(|restore| matches!(restore, Restore::Staging(..)));
+    }
+
+    fn store_piece(&mut self, piece: &RestorePiece) -> Result<Option<Restored>, RestoreError> {
+        let is_same = |id: &u64| *id == piece.restore_id;
+        let (mut staging, bytes) = match &self.restore {
+            // The first two are retries.
+            Some(Restore::Done(id, restored)) if is_same(id) => return Ok(Some(restored.clone())),
+            Some(Restore::Staging(id, staging)) if is_same(id) && piece.offset < staging.received => {
+                return Ok(None);
+            }
+            Some(Restore::Staging(id, staging)) if is_same(id) && piece.offset == staging.received => {
+                (self.take_staging()?, &piece.bytes[..])
+            }
+            _ if self.resources.len() > 0 => return Err(RestoreError::NotEmpty(self.resources.len() as u64)),
+            _ if piece.offset > 0 => return Err(RestoreError::Interrupted),
+            _ => (Box::new(Staging::new(self.now, piece.pause)), backup::records(&piece.bytes)?),
+        };
+        staging.received += piece.bytes.len() as u64;
+        staging.read(bytes, self.rules)?;
+        let Some(head) = staging.take_head_if_complete() else {
+            self.restore = Some(Restore::Staging(piece.restore_id, staging));
+            return Ok(None);
+        };
+        let restored = self.install(&head, *staging);
+        self.restore = Some(Restore::Done(piece.restore_id, restored.clone()));
+        Ok(Some(restored))
+    }
+
+    fn take_staging(&mut self) -> Result<Box<Staging>, RestoreError> {
+        match self.restore.take() {
+            Some(Restore::Staging(_, staging)) => Ok(staging),
+            _ => Err(RestoreError::Interrupted),
+        }
+    }
+
+    fn install(&mut self, head: &Head, staging: Staging) -> Restored {
+        let present = staging.present(head);
+        // The counters hold points of the old cluster's time, so this cluster's time continues from there.
+        self.now.cluster = self.now.cluster + present.since(staging.began.cluster);
+        self.permits_granted =
+            self.permits_granted.max(head.permits_granted).max(above_all_permits(self.now.wall));
+        self.definitions_stored = self.definitions_stored.max(head.definitions_stored);
+        self.resources = staging.resources;
+        self.counter_bytes = self.count_counter_bytes();
+        let (tokens, tokens_skipped) = self.add_tokens(&head.tokens);
+        Restored {
+            resources: head.resources,
+            tokens,
+            tokens_skipped,
+            use_unknown_until: staging.began.after(staging.use_unknown_for).wall,
+            use_aged_by: staging.began.cluster.since(present),
+        }
+    }
+
+    /// Returns how many were added, and how many were skipped. They get new ids: a node may still take an id for the token that
+    /// has it in this cluster.
+    fn add_tokens(&mut self, tokens: &[Token]) -> (u64, u64) {
+        let (own, now) = (self.tokens.clone(), self.now.wall);
+        let names: BTreeSet<_> = own.iter().map(|(_, token)| &token.name).collect();
+        let (mut added, mut skipped) = (0, 0);
+        for token in tokens.iter().filter(|token| !token.has_ended(now)) {
+            if self.tokens.len() >= Token::MAX
+                || names.contains(&token.name)
+                || own.iter().any(|(_, other)| other.proof == token.proof)
+            {
+                skipped += 1;
+            } else {
+                self.tokens.insert(token.clone());
+                added += 1;
+            }
+        }
+        (added, skipped)
+    }
+}
+
+/// A number above every permit id that an earlier cluster gave: the microseconds since the Unix epoch. No cluster grants a
+/// million permits a second over its whole life. Until the year 2255, the number also fits a double.
+fn above_all_permits(now: WallTime) -> u64 {
+    u64::try_from(now.0 / 1_000).unwrap_or(0)
+}

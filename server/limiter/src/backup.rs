@@ -1,0 +1,149 @@
+//! The backup file.
+//!
+//! It begins with eight bytes of magic and the format number. Then follow records: the [`Head`], and one for each resource,
+//! encoded as in a snapshot. A record is its length, a CRC-32 of length and content, and the content. Numbers have four bytes,
+//! big endian.
+//!
+//! Each record has its own checksum because a cluster restores the file piece by piece, and must never decode damaged bytes.
+
+use minicbor::{Decode, Decoder, Encode};
+
+use crate::{
+    log_version::LogVersion,
+    model::{Stamp, Token},
+};
+
+const MAGIC: &[u8; 8] = b"TOLLBKUP";
+
+/// The layout that this version writes and reads.
+pub const FORMAT: u32 = 1;
+
+/// The first record of a backup: everything but the resources.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Head {
+    /// The log version of the state. It is read first, because a newer one may change the rest.
+    #[n(0)]
+    pub rules: LogVersion,
+    /// The name of the cluster.
+    #[n(1)]
+    pub cluster: String,
+    /// The last log entry that the backup contains.
+    #[n(2)]
+    pub entry: u64,
+    /// The time of the last change.
+    #[n(3)]
+    pub now: Stamp,
+    /// How many records of resources follow.
+    #[n(4)]
+    pub resources: u64,
+    /// The tokens that were valid.
+    #[n(5)]
+    pub tokens: Vec<Token>,
+    #[n(6)]
+    pub(crate) permits_granted: u64,
+    #[n(7)]
+    pub(crate) definitions_stored: u64,
+}
+
+/// Why a file cannot be restored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Encode, Decode)]
+pub enum Unusable {
+    /// It is something else.
+    #[error("is not a file that `tollgate backup` wrote")]
+    #[n(0)]
+    Foreign,
+    /// Its layout is unknown.
+    #[error("has backup format {0}, and this version reads only format {FORMAT}: use a newer version")]
+    #[n(1)]
+    Format(#[n(0)] u32),
+    /// Its state is of a newer version.
+    #[error("comes from a newer cluster, with rules {0}: upgrade first")]
+    #[n(2)]
+    Rules(#[n(0)] LogVersion),
+    /// It was changed, or cut off.
+    #[error("is damaged: {0}")]
+    #[n(3)]
+    Damaged(#[n(0)] String),
+    /// Its age cannot be known.
+    #[error("comes from the future, by this cluster's clocks: compare `date -u` on all nodes")]
+    #[n(4)]
+    Future,
+}
+
+impl Unusable {
+    pub(crate) fn damaged(reason: impl ToString) -> Unusable {
+        Unusable::Damaged(reason.to_string())
+    }
+}
+
+impl Head {
+    pub(crate) fn read(record: &[u8], known: LogVersion) -> Result<Head, Unusable> {
+        let mut first = Decoder::new(record);
+        let rules: LogVersion = first.array().and_then(|_| first.decode()).map_err(Unusable::damaged)?;
+        if rules > known {
+            return Err(Unusable::Rules(rules));
+        }
+        minicbor::decode(record).map_err(Unusable::damaged)
+    }
+}
+
+/// Checks that a file is a complete backup, without decoding its resources.
+///
+/// # Errors
+///
+/// What is wrong with it.
+pub fn check(file: &[u8]) -> Result<Head, Unusable> {
+    let mut rest = records(file)?;
+    let mut next = || take_record(&mut rest)?.ok_or_else(|| Unusable::damaged("it ends too early"));
+    let head = Head::read(next()?, LogVersion::LATEST)?;
+    for _ in 0..head.resources {
+        next()?;
+    }
+    if rest.is_empty() { Ok(head) } else { Err(Unusable::damaged("it continues after its end")) }
+}
+
+/// A file without records.
+pub(crate) fn begin() -> Vec<u8> {
+    [&MAGIC[..], &FORMAT.to_be_bytes()].concat()
+}
+
+/// What follows the magic and the format number.
+pub(crate) fn records(file: &[u8]) -> Result<&[u8], Unusable> {
+    let (format, rest) = file.strip_prefix(MAGIC).and_then(split_number).ok_or(Unusable::Foreign)?;
+    if format == FORMAT { Ok(rest) } else { Err(Unusable::Format(format)) }
+}
+
+pub(crate) fn push_record(file: &mut Vec<u8>, value: &impl Encode<()>) {
+    let content = minicbor::to_vec(value).expect("no type of the state refuses to be encoded");
+    let length = u32::try_from(content.len()).expect("all counters together take less than 4 GiB");
+    file.extend(length.to_be_bytes());
+    file.extend(checksum(length, &content).to_be_bytes());
+    file.extend(content);
+}
+
+/// Takes the first record off `bytes`, and returns its content. `None` if it is not complete.
+pub(crate) fn take_record<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Unusable> {
+    let split = |bytes: &'a [u8]| {
+        let (length, rest) = split_number(bytes)?;
+        let (stated, rest) = split_number(rest)?;
+        Some((length, stated, rest.split_at_checked(length as usize)?))
+    };
+    let Some((length, stated, (content, rest))) = split(bytes) else { return Ok(None) };
+    if stated != checksum(length, content) {
+        return Err(Unusable::damaged("a checksum does not match its content"));
+    }
+    *bytes = rest;
+    Ok(Some(content))
+}
+
+fn split_number(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    bytes.split_first_chunk().map(|(number, rest)| (u32::from_be_bytes(*number), rest))
+}
+
+/// Covers the length too, so that a run of zeros is no record.
+fn checksum(length: u32, content: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&length.to_be_bytes());
+    hasher.update(content);
+    hasher.finalize()
+}

@@ -1,0 +1,125 @@
+//! A backup that is being restored: what has arrived of it, decoded and ready to become the state.
+
+use minicbor::{Decode, Encode, bytes::ByteVec};
+
+use super::{MAX_RESOURCES, ResourceState, Resources, Shared, terms_of};
+use crate::{
+    backup::{self, Head, Unusable},
+    counter::counts_for,
+    log_version::LogVersion,
+    model::{ClusterTime, Label, Nanos, Restored, Stamp},
+};
+
+const PAUSE_REASON: &str = "restored from a backup: later use is unknown";
+
+/// A restore, with the id that its client chose.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Restore {
+    #[n(0)]
+    Staging(#[n(0)] u64, #[n(1)] Box<Staging>),
+    /// Kept to answer a retry of the last piece.
+    #[n(1)]
+    Done(#[n(0)] u64, #[n(1)] Restored),
+}
+
+/// The pieces so far.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Staging {
+    /// When the first piece arrived. The old cluster has granted nothing since.
+    #[n(0)]
+    pub began: Stamp,
+    #[n(1)]
+    pause: bool,
+    /// Bytes of the file.
+    #[n(2)]
+    pub received: u64,
+    /// The beginning of the next record.
+    #[n(3)]
+    unread: Shared<ByteVec>,
+    #[n(4)]
+    head: Option<Shared<Head>>,
+    #[n(5)]
+    pub resources: Resources,
+    /// How long after `began` use that the backup lacks can count against a limit of these resources.
+    #[n(6)]
+    pub use_unknown_for: Nanos,
+}
+
+impl Staging {
+    pub(crate) fn new(began: Stamp, pause: bool) -> Staging {
+        Staging {
+            began,
+            pause,
+            received: 0,
+            unread: Shared::new(Vec::new().into()),
+            head: None,
+            resources: Resources::default(),
+            use_unknown_for: Nanos::ZERO,
+        }
+    }
+
+    /// Decodes the records that these bytes complete, in a cluster that knows these rules.
+    pub(crate) fn read(&mut self, bytes: &[u8], rules: LogVersion) -> Result<(), Unusable> {
+        let mut unread: Vec<u8> = std::mem::take(&mut **self.unread);
+        unread.extend_from_slice(bytes);
+        let mut rest = &unread[..];
+        while let Some(record) = backup::take_record(&mut rest)? {
+            match self.head.clone() {
+                None => self.read_head(record, rules)?,
+                Some(head) => self.read_resource(record, &head)?,
+            }
+        }
+        let read = unread.len() - rest.len();
+        unread.drain(..read);
+        **self.unread = unread;
+        Ok(())
+    }
+
+    pub(crate) fn take_head_if_complete(&mut self) -> Option<Shared<Head>> {
+        let resources = self.resources.len() as u64;
+        self.head.take_if(|head| resources >= head.resources)
+    }
+
+    /// What the old cluster's time would have been at `began`. The gap is measured by wall clocks, as an outage is.
+    pub(crate) fn present(&self, head: &Head) -> ClusterTime {
+        head.now.cluster + Nanos(self.began.wall.0.abs_diff(head.now.wall.0))
+    }
+
+    fn read_head(&mut self, record: &[u8], rules: LogVersion) -> Result<(), Unusable> {
+        let head = Head::read(record, rules)?;
+        if head.now.wall > self.began.wall {
+            return Err(Unusable::Future);
+        }
+        if head.resources > MAX_RESOURCES as u64 {
+            return Err(Unusable::damaged("it has more resources than a cluster can have"));
+        }
+        self.head = Some(Shared::new(head));
+        Ok(())
+    }
+
+    fn read_resource(&mut self, record: &[u8], head: &Head) -> Result<(), Unusable> {
+        let mut state: ResourceState = minicbor::decode(record).map_err(Unusable::damaged)?;
+        if !state.is_consistent() {
+            return Err(Unusable::damaged("the counters of a resource are not those of its limits"));
+        }
+        let unknown_for = self.use_unknown_for(&state);
+        self.use_unknown_for = self.use_unknown_for.max(unknown_for);
+        let present = self.present(head);
+        state.availability.postpone_pauses(self.began.cluster.since(present));
+        if self.pause && !unknown_for.is_zero() {
+            let reason = Label::new(PAUSE_REASON).expect("it is a label");
+            state.availability.pause_at_least(present.max(self.began.cluster) + unknown_for, reason);
+        }
+        self.resources.insert(Shared::new(state));
+        Ok(())
+    }
+
+    /// A tightened bucket can take longer to refill than the defined one, so both definitions count.
+    fn use_unknown_for(&self, state: &ResourceState) -> Nanos {
+        let of_limits = [&*state.definition, state.defined()].into_iter().flat_map(|resource| {
+            let enforced = resource.limits.iter().filter(|limit| !limit.shadow);
+            enforced.map(move |limit| counts_for(terms_of(resource, limit), self.began.wall))
+        });
+        of_limits.max().unwrap_or_default()
+    }
+}

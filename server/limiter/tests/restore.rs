@@ -1,0 +1,243 @@
+//! Backups, and what a cluster has after it has restored one.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+use tollgate_limiter::{backup::Unusable, *};
+
+/// A midnight in 2027, in seconds since the Unix epoch.
+const MIDNIGHT: u64 = 20_834 * DAY;
+const DAY: u64 = 86_400;
+
+/// A cluster that was founded at `founded`. Times are seconds after [`MIDNIGHT`].
+struct Cluster {
+    limiter: Limiter,
+    founded: i64,
+    /// How far a restore has moved its time.
+    jumped: Nanos,
+}
+
+impl Cluster {
+    fn founded(founded: i64) -> Cluster {
+        Cluster { limiter: Limiter::new(LogVersion::LATEST), founded, jumped: Nanos::ZERO }
+    }
+
+    fn apply(&mut self, at: i64, command: impl Into<Command>) -> CommandResult {
+        let cluster = ClusterTime(0) + Nanos::from_secs((at - self.founded).unsigned_abs()) + self.jumped;
+        let mut answers = vec![];
+        self.limiter.apply(Stamp { cluster, wall: wall(at) }, &[command.into()], &mut answers);
+        self.jumped = self.jumped + self.limiter.now().cluster.since(cluster);
+        answers.remove(0)
+    }
+
+    fn piece(&mut self, at: i64, id: u64, offset: usize, bytes: &[u8]) -> CommandResult {
+        let piece =
+            RestorePiece { restore_id: id, offset: offset as u64, bytes: bytes.to_vec(), pause: true };
+        self.apply(at, Command::Restore(Box::new(piece)))
+    }
+
+    fn restore(&mut self, at: i64, file: &[u8], pause: bool) -> Restored {
+        let piece = RestorePiece { restore_id: 1, offset: 0, bytes: file.to_vec(), pause };
+        match self.apply(at, Command::Restore(Box::new(piece))) {
+            Ok(CommandOutcome::Restoring(Some(restored))) => *restored,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The permit, or the seconds after which to retry.
+    fn acquire(&mut self, at: i64, resource: &str) -> Result<PermitId, Option<u64>> {
+        match self.apply(at, Acquire::new(name(resource))) {
+            Ok(CommandOutcome::Granted(grant)) => Ok(grant.permit),
+            Ok(CommandOutcome::Denied(denial)) => {
+                Err(denial.retry_after.map(|after| after.0 / NANOS_PER_SECOND))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn define(&mut self, resource: &str, kind: LimitKind) {
+        let limit = Limit::new(LimitName::new("limit").unwrap(), kind);
+        self.apply(0, Resource::new(name(resource), vec![limit])).unwrap();
+    }
+
+    fn pause(&mut self, resource: &str, seconds: Option<u64>) {
+        let pause = Pause { left: seconds.map(Nanos::from_secs), reason: Label::default() };
+        let order = PauseResource { resource: name(resource), key: Label::default(), pause };
+        self.apply(0, Command::PauseResource(order)).unwrap();
+    }
+
+    fn back_up(&self) -> Vec<u8> {
+        self.limiter.back_up("test", 7)
+    }
+}
+
+fn wall(at: i64) -> WallTime {
+    WallTime((MIDNIGHT.cast_signed() + at) * NANOS_PER_SECOND.cast_signed())
+}
+
+fn name(text: &str) -> ResourceName {
+    ResourceName::new(text).unwrap()
+}
+
+/// One call in 1,000 s.
+fn bucket() -> LimitKind {
+    LimitKind::TokenBucket(TokenBucket {
+        capacity: 1,
+        refill_amount: 1,
+        refill_period: Nanos::from_secs(1_000),
+    })
+}
+
+fn slots() -> LimitKind {
+    let [lease_default, lease_max, grace, quarantine] = [300, 600, 5, 20].map(Nanos::from_secs);
+    LimitKind::Concurrency(Concurrency {
+        slots: 1,
+        lease_default,
+        lease_max,
+        grace,
+        counts_after: Nanos::ZERO,
+        quarantine,
+    })
+}
+
+/// A month old at midnight, when it grants all that `bucket` and `slots` have.
+fn old() -> (Cluster, PermitId) {
+    let mut old = Cluster::founded(-30 * DAY.cast_signed());
+    old.define("bucket", bucket());
+    old.define("slots", slots());
+    old.acquire(0, "bucket").unwrap();
+    let held = old.acquire(0, "slots").unwrap();
+    (old, held)
+}
+
+fn refused(error: impl Into<RestoreError>) -> CommandResult {
+    Err(CommandError::Restore(error.into()))
+}
+
+#[test]
+fn use_is_restored_and_has_aged_as_in_the_old_cluster() {
+    let (old, held) = old();
+    let mut new = Cluster::founded(90);
+    assert_eq!(new.restore(100, &old.back_up(), false).use_aged_by, Nanos::ZERO);
+    assert_eq!(new.acquire(100, "bucket"), Err(Some(900)));
+    // The permit may have been released since, so it has ended. But its call may still run.
+    assert_eq!(
+        new.apply(100, Command::Renew(Renew { permit: held, lease: None })),
+        Err(CommandError::PermitEnded)
+    );
+    assert_eq!(new.acquire(100, "slots"), Err(Some(225)));
+    assert!(new.acquire(325, "slots").is_ok() && new.acquire(1_000, "bucket").is_ok());
+}
+
+#[test]
+fn each_resource_is_paused_until_unknown_use_no_longer_counts() {
+    let (mut old, _) = old();
+    let (period, max_clock_skew) = (Nanos::from_secs(DAY), Nanos::from_secs(2));
+    let window = |anchor, max_clock_skew| {
+        LimitKind::FixedWindow(FixedWindow { amount: 9, period, anchor, max_clock_skew })
+    };
+    old.define("calendar", window(Anchor::Epoch, max_clock_skew));
+    old.define("first", window(Anchor::FirstRequest, Nanos::ZERO));
+    old.define("sliding", LimitKind::SlidingWindow(SlidingWindow { amount: 9, period, resolution: 10 }));
+    for (resource, seconds) in [("shorter", Some(200)), ("longer", Some(5_000)), ("endless", None)] {
+        old.define(resource, bucket());
+        old.pause(resource, seconds);
+    }
+    let mut new = Cluster::founded(90);
+    assert_eq!(new.restore(100, &old.back_up(), true).use_unknown_until, wall(100 + DAY.cast_signed()));
+    let expected = [
+        ("bucket", Some(1_000)),
+        ("slots", Some(625)),
+        ("calendar", Some(DAY - 100 + 2)),
+        ("first", Some(DAY)),
+        ("sliding", Some(DAY)),
+        ("shorter", Some(1_000)),
+        ("longer", Some(4_900)),
+        ("endless", None),
+    ];
+    for (resource, seconds) in expected {
+        assert_eq!(new.acquire(100, resource), Err(seconds), "{resource}");
+    }
+    assert!(new.acquire(1_100, "bucket").is_ok());
+}
+
+#[test]
+fn pauses_keep_their_ends_in_a_cluster_that_is_older_than_the_backup() {
+    let (mut old, _) = old();
+    old.pause("slots", Some(5_000));
+    let mut new = Cluster::founded(-31 * DAY.cast_signed());
+    assert_eq!(new.restore(100, &old.back_up(), true).use_aged_by, Nanos::from_secs(DAY));
+    assert_eq!((new.acquire(100, "bucket"), new.acquire(100, "slots")), (Err(Some(1_000)), Err(Some(4_900))));
+}
+
+#[test]
+fn permit_ids_are_above_those_of_every_earlier_cluster() {
+    let (mut old, _) = old();
+    let file = old.back_up();
+    let mut last = old.acquire(1_000, "bucket").unwrap();
+    for at in [2_000, 2_001] {
+        let mut new = Cluster::founded(at);
+        new.restore(at, &file, false);
+        let first = new.acquire(at, "slots").unwrap();
+        assert!(last < first && first.0 < 1 << 53, "{last:?}, {first:?}");
+        let late = Command::Release(Release::with(last, CallOutcome::Ok));
+        assert_eq!(new.apply(at, late), Err(CommandError::PermitEnded));
+        last = new.acquire(at, "bucket").unwrap();
+    }
+}
+
+#[test]
+fn pieces_of_any_size_survive_retries_and_snapshots_and_show_only_at_the_end() {
+    let file = old().0.back_up();
+    let mut whole = Cluster::founded(90);
+    let done = Ok(CommandOutcome::Restoring(Some(Box::new(whole.restore(100, &file, true)))));
+    for size in [12, 13, 50, file.len() - 1] {
+        let mut new = Cluster::founded(90);
+        for (offset, bytes) in (0..).step_by(size).zip(file.chunks(size)) {
+            assert_eq!(new.limiter.totals().resources, 0);
+            let is_last = offset + bytes.len() == file.len();
+            for _ in 0..2 {
+                let expected = if is_last { done.clone() } else { Ok(CommandOutcome::Restoring(None)) };
+                assert_eq!(new.piece(100, 1, offset, bytes), expected);
+                let decoded = Limiter::decode(&new.limiter.encode()).unwrap();
+                assert_eq!(decoded, new.limiter);
+                new.limiter = decoded;
+            }
+        }
+        assert_eq!(new.back_up(), whole.back_up());
+    }
+}
+
+#[test]
+fn a_restore_needs_an_empty_cluster_all_its_pieces_and_a_backup_from_the_past() {
+    let file = old().0.back_up();
+    let mut new = Cluster::founded(-10);
+    assert_eq!(new.piece(-1, 1, 0, &file), refused(Unusable::Future));
+    new.piece(0, 1, 0, &file[..20]).unwrap();
+    assert_eq!(new.piece(0, 1, 21, &file[21..]), refused(RestoreError::Interrupted));
+    new.piece(0, 2, 0, &file[..20]).unwrap();
+    assert_eq!(new.piece(0, 1, 20, &file[20..]), refused(RestoreError::Interrupted));
+    new.define("own", bucket());
+    assert_eq!(new.piece(0, 2, 20, &file[20..]), refused(RestoreError::NotEmpty(1)));
+    assert_eq!(new.piece(0, 3, 0, &file), refused(RestoreError::NotEmpty(1)));
+    assert_eq!(new.limiter.totals().resources, 1);
+}
+
+#[test]
+fn a_file_is_refused_wherever_it_is_damaged_or_cut_off() {
+    let file = old().0.back_up();
+    assert_eq!(backup::check(&file).map(|head| (head.entry, head.resources)), Ok((7, 2)));
+    for position in 0..file.len() {
+        let mut flipped = file.clone();
+        flipped[position] ^= 1 << (position % 8);
+        for wrong in [&flipped, &file[..position]] {
+            assert!(backup::check(wrong).is_err(), "byte {position}");
+            let mut new = Cluster::founded(90);
+            let answer = new.piece(100, 1, 0, wrong);
+            assert!(!matches!(answer, Ok(CommandOutcome::Restoring(Some(_)))), "byte {position}");
+            assert_eq!(new.limiter.totals().resources, 0);
+        }
+    }
+    assert!(backup::check(&[&file[..], &[0]].concat()).is_err());
+    let newer = LogVersion(LogVersion::LATEST.0 + 1);
+    assert_eq!(backup::check(&Limiter::new(newer).back_up("test", 1)), Err(Unusable::Rules(newer)));
+}

@@ -1,0 +1,131 @@
+//! `BackupService`: exports this node's state, and passes a backup into the log.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use futures_util::{Stream, stream};
+use tokio::{sync::Semaphore, task};
+use tollgate_definitions::message::{Invalid, duration};
+use tollgate_limiter::{Command, CommandOutcome, Nanos, RestorePiece, Restored};
+use tollgate_proto::v1::{self, backup_service_server::BackupService};
+use tollgate_replica::call::{Permission, ReplicaError};
+use tonic::{Request, Response, Status};
+use tracing::info;
+
+use super::{
+    answer::{answer, timeout},
+    convert::decision,
+};
+use crate::{bearer, node::Node, status::Failure};
+
+const BUSY: ReplicaError = ReplicaError::Overloaded { retry_after: Nanos::from_millis(200) };
+
+type Pieces = Pin<Box<dyn Stream<Item = Result<v1::ExportBackupResponse, Status>> + Send>>;
+
+/// The service.
+pub struct Backups {
+    node: Node,
+    /// Held while a backup is in memory: it can be as large as the state.
+    exporting: Arc<Semaphore>,
+}
+
+#[tonic::async_trait]
+impl BackupService for Backups {
+    type ExportBackupStream = Pieces;
+
+    async fn export_backup(
+        &self,
+        request: Request<v1::ExportBackupRequest>,
+    ) -> Result<Response<Pieces>, Status> {
+        let result = self.export(request.get_ref().no_quorum, timeout(request.metadata())).await;
+        answer(&self.node, "ExportBackup", result)
+    }
+
+    async fn restore_backup(
+        &self,
+        request: Request<v1::RestoreBackupRequest>,
+    ) -> Result<Response<v1::RestoreBackupResponse>, Status> {
+        let timeout = timeout(request.metadata());
+        answer(&self.node, "RestoreBackup", self.restore(request.into_inner(), timeout).await)
+    }
+}
+
+impl Backups {
+    /// The service of a node.
+    pub fn new(node: Node) -> Backups {
+        Backups { node, exporting: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// There may be no leader to ask, so this node checks the token itself, in the state that it exports.
+    async fn export(&self, no_quorum: bool, timeout: Duration) -> Result<Pieces, Failure> {
+        let bearer = bearer::current();
+        if bearer.as_ref().is_some_and(|bearer| !bearer.administers_everything()) {
+            let (permission, on) = (Permission::Administration, "the whole cluster".to_owned());
+            return Err(ReplicaError::NotPermitted { permission, on }.into());
+        }
+        if !no_quorum {
+            // In a task of its own the node asks in its own name: the bearer need not have the permission to read.
+            let access = self.node.access.clone();
+            let caught_up = tokio::spawn(async move { access.catch_up(timeout).await });
+            caught_up.await.unwrap_or(Err(ReplicaError::ShuttingDown))?;
+        }
+        let alone = self.exporting.clone().try_acquire_owned().map_err(|_| BUSY)?;
+        let mut state = self.node.router.copy_state().await.ok_or(ReplicaError::ShuttingDown)?;
+        if bearer.is_some_and(|bearer| state.tokens().get(bearer.id).is_none()) {
+            return Err(ReplicaError::TokenEnded.into());
+        }
+        let cluster = self.node.cluster.clone();
+        let encoded = task::spawn_blocking(move || {
+            if no_quorum {
+                state.apply_whole_log()?;
+            }
+            state.back_up(&cluster).map(|file| (file, alone))
+        });
+        let (file, alone) = encoded.await.map_err(|_| ReplicaError::ShuttingDown)??;
+        info!(bytes = file.len(), no_quorum, "backup exported");
+        let pieces = (0..file.len()).step_by(RestorePiece::BYTES_MAX).map(move |begin| {
+            let _held = &alone;
+            let end = file.len().min(begin + RestorePiece::BYTES_MAX);
+            Ok(v1::ExportBackupResponse { data: file[begin..end].to_vec() })
+        });
+        Ok(Box::pin(stream::iter(pieces)))
+    }
+
+    async fn restore(
+        &self,
+        request: v1::RestoreBackupRequest,
+        timeout: Duration,
+    ) -> Result<v1::RestoreBackupResponse, Failure> {
+        let command = Command::Restore(Box::new(piece(request)?));
+        match decision::outcome(self.node.router.call(command.into(), timeout).await)? {
+            CommandOutcome::Restoring(None) => Ok(v1::RestoreBackupResponse { restored: None }),
+            CommandOutcome::Restoring(Some(restored)) => {
+                info!(resources = restored.resources, tokens = restored.tokens, "backup restored");
+                Ok(v1::RestoreBackupResponse { restored: Some(to_wire(&restored)) })
+            }
+            other => Err(Failure::mismatch(&other)),
+        }
+    }
+}
+
+fn piece(request: v1::RestoreBackupRequest) -> Result<RestorePiece, Invalid> {
+    let v1::RestoreBackupRequest { restore_id, offset, data, no_pause } = request;
+    if restore_id == 0 {
+        return Err(Invalid::field("restore_id", "is required: a random number, the same for all pieces"));
+    }
+    if !(1..=RestorePiece::BYTES_MAX).contains(&data.len()) {
+        let problem = format!("must have 1 to {} bytes, not {}", RestorePiece::BYTES_MAX, data.len());
+        return Err(Invalid::field("data", problem));
+    }
+    Ok(RestorePiece { restore_id, offset, bytes: data, pause: !no_pause })
+}
+
+fn to_wire(restored: &Restored) -> v1::RestoredBackup {
+    let until = std::time::UNIX_EPOCH + Duration::from_nanos(restored.use_unknown_until.0.unsigned_abs());
+    v1::RestoredBackup {
+        resources: restored.resources,
+        tokens: restored.tokens,
+        tokens_skipped: restored.tokens_skipped,
+        use_unknown_until: Some(until.into()),
+        use_aged_by: Some(duration(restored.use_aged_by)),
+    }
+}

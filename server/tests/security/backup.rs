@@ -1,0 +1,90 @@
+//! Who may back up and restore, and what becomes of tokens.
+
+use std::time::Duration;
+
+use tollgate_client::{
+    Error,
+    v1::{self, ExportBackupRequest, Permission},
+};
+use tollgate_limiter::*;
+use tollgate_replica::clock;
+use tollgate_server::config::Settings;
+use tonic::Code;
+
+use crate::{
+    cluster::{Cluster, PATIENCE, create},
+    tokens::{code, token},
+};
+
+/// Several pieces.
+const RESOURCES: u64 = 5_000;
+
+/// The backup of a cluster that is a year old. Each of its resources grants one call in 100 ms.
+fn backup_of_an_old_cluster() -> Vec<u8> {
+    let kind = LimitKind::LeakyBucket(LeakyBucket { amount: 1, period: Nanos::from_millis(100) });
+    let limit = Limit::new(LimitName::new("rate").unwrap(), kind);
+    let names = (0..RESOURCES).map(|number| ResourceName::new(&format!("acme/{number}")).unwrap());
+    let commands: Vec<Command> = names.map(|name| Resource::new(name, vec![limit.clone()]).into()).collect();
+    let stamp = Stamp { cluster: ClusterTime(0) + Nanos::from_secs(365 * 86_400), wall: clock::wall() };
+    let mut limiter = Limiter::new(LogVersion::LATEST);
+    limiter.apply(stamp, &commands, &mut Vec::new());
+    limiter.back_up("old", 1)
+}
+
+async fn cluster(size: u64) -> Cluster {
+    Cluster::start(size, |_, _| Settings { require_tokens: Some(true), ..Settings::default() }).await
+}
+
+#[tokio::test]
+async fn administration_of_everything_restores_and_backs_up() {
+    let file = backup_of_an_old_cluster();
+    assert!(file.len() > RestorePiece::BYTES_MAX);
+    let first = cluster(3).await;
+    let administrator = first.administrator().await;
+    let operator = create(&administrator, token("operator", "**", &[Permission::Administration])).await;
+    let worker =
+        create(&administrator, token("worker", "**", &[Permission::Permits, Permission::Reading])).await;
+    let tenant = create(&administrator, token("tenant", "acme/**", &[Permission::Administration])).await;
+    for secret in [&worker, &tenant] {
+        let client = first.bearer(2, secret);
+        assert_eq!(code(client.cluster().restore(&file, true).await), Some(Code::PermissionDenied));
+        for no_quorum in [false, true] {
+            let exported = client.cluster().back_up(ExportBackupRequest { no_quorum }).await;
+            assert_eq!(code(exported), Some(Code::PermissionDenied));
+        }
+    }
+    let client = first.bearer(2, &operator);
+    let foreign = client.cluster().restore(b"[[resource]]", true).await;
+    assert!(matches!(foreign, Err(Error::Invalid { .. })), "{foreign:?}");
+    assert_eq!(client.cluster().restore(&file, true).await.unwrap().resources, RESOURCES);
+
+    // The cluster's time has moved by a year, and runs on under this leader and the next.
+    for _ in 0..2 {
+        drop(first.bearer(1, &worker).acquire("acme/7").wait_up_to(PATIENCE / 2).await.unwrap());
+        administrator.cluster().transfer(0).await.unwrap();
+    }
+
+    // The next cluster keeps its own token of the same name, and gets the others.
+    let file = client.cluster().back_up(ExportBackupRequest::default()).await.unwrap();
+    drop(first);
+    let second = cluster(1).await;
+    let own =
+        create(&second.administrator().await, token("operator", "**", &[Permission::Administration])).await;
+    let restored = second.bearer(1, &own).cluster().restore(&file, false).await.unwrap();
+    assert_eq!((restored.resources, restored.tokens, restored.tokens_skipped), (RESOURCES, 2, 1));
+    assert_eq!(
+        code(second.bearer(1, &operator).resources().get("acme/7").await),
+        Some(Code::Unauthenticated)
+    );
+    drop(second.bearer(1, &worker).acquire("acme/8").wait_up_to(Duration::from_secs(30)).await.unwrap());
+
+    // Administration alone reads the definitions that it may change, and no figures.
+    let tenant = second.bearer(1, &tenant);
+    assert_eq!(
+        tenant.resources().list("acme/4999").await.unwrap(),
+        [tenant.resources().get("acme/4999").await.unwrap()]
+    );
+    assert_eq!(code(tenant.resources().get("zeta/1").await), Some(Code::PermissionDenied));
+    let usage = v1::GetResourceUsageRequest { name: "acme/7".to_owned(), ..Default::default() };
+    assert_eq!(code(tenant.resources().usage(usage).await), Some(Code::PermissionDenied));
+}
