@@ -1,7 +1,7 @@
 //! Whether this node should be sent calls. Liveness is another matter: it never depends on the quorum, or a cluster that
 //! lost it would be restarted in vain.
 
-use tollgate_replica::handle::Status;
+use tollgate_replica::{handle::Status, members::NodeId};
 
 use crate::{node::Node, transport::contacts::Contacts};
 
@@ -17,6 +17,9 @@ pub enum NotReady {
     /// It was removed, or waits to be added.
     #[error("this node is not a member of the cluster")]
     NotAMember,
+    /// It does not vote yet, so the cluster cannot spare another node.
+    #[error("this node is catching up to replace node {0}")]
+    Replacing(NodeId),
     /// It could not lead: a leader has to write what it grants.
     #[error("this node has less room on its disk than its reserve (storage.disk_reserve)")]
     DiskIsLow,
@@ -72,8 +75,9 @@ fn why_no_leader(status: &Status, contacts: &Contacts) -> NotReady {
 
 fn check_status(status: &Status) -> Result<(), NotReady> {
     let entries = status.commit_index.saturating_sub(status.applied_index);
-    if !status.members.by_id.contains_key(&status.id) {
-        return Err(NotReady::NotAMember);
+    let this = status.members.by_id.get(&status.id).ok_or(NotReady::NotAMember)?;
+    if let Some(old) = status.members.at(&this.peer_address).find(|other| other.id != this.id) {
+        return Err(NotReady::Replacing(old.id));
     }
     if status.disk_is_low {
         return Err(NotReady::DiskIsLow);
@@ -107,6 +111,14 @@ mod tests {
         let members = Arc::new(Members { by_id: [(2, member)].into(), ..Default::default() });
         let ready = Status { id: 2, leader: Some(1), members, commit_index: LAG_MAX, ..Default::default() };
         assert_eq!(check_status(&ready), Ok(()));
+
+        let old = Member { id: 1, ..ready.members.by_id[&2].clone() };
+        let mut both = Members::clone(&ready.members);
+        both.by_id.insert(1, old);
+        assert_eq!(
+            check_status(&Status { members: Arc::new(both), ..ready.clone() }),
+            Err(NotReady::Replacing(1))
+        );
 
         let behind = Status { commit_index: LAG_MAX + 1, ..ready.clone() };
         assert_eq!(check_status(&behind), Err(NotReady::Behind { entries: LAG_MAX + 1 }));

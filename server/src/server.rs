@@ -1,23 +1,26 @@
 //! Starts one node, runs it, and shuts it down.
 //!
-//! The parts are started in the order in which they need each other: ports, data directory, the handle of the replica,
+//! The parts are started in the order in which they need each other: ports, data directory, id, the handle of the replica,
 //! transport, replica, services. The shutdown goes the other way round (`shutdown.rs`).
 
+mod advertised;
+mod discovery;
 mod error;
 mod port;
+mod reconcile;
 mod shutdown;
 
 use std::{sync::Arc, time::Duration};
 
 use axum::extract::Request;
 use prometheus_client::registry::Registry;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tollgate_replica::{
     driver::{self, Beginning, NodeConfig, Running},
-    handle::{ReplicaHandle, Status, replica_handle},
+    handle::{ReplicaHandle, replica_handle},
     members::{Member, Members},
-    storage::data_dir::DataDir,
+    storage::data_dir::{DataDir, NO_ID},
 };
 use tollgate_vendors::preset::{self, Loaded, PresetFile, PresetFileError, Presets};
 use tonic::service::Routes;
@@ -30,7 +33,7 @@ use self::{
 };
 use crate::{
     access::{Access, AccessRules, openness},
-    config::{self, Config, Listen},
+    config::{Config, Listen},
     http,
     metrics::{self, Metrics},
     monitoring,
@@ -60,7 +63,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a node. It listens when this returns, and responds to calls as soon as the cluster has a leader.
+    /// Starts a node. It listens when this returns, and responds to calls as soon as the cluster has a leader. A node without an
+    /// id first waits until it has founded or joined a cluster.
     ///
     /// # Errors
     ///
@@ -68,7 +72,7 @@ impl Server {
     /// be read.
     pub async fn start(config: Config) -> Result<Server, ServerError> {
         let presets = load_presets(&config)?;
-        let ports = Ports::bind(config.listen)?;
+        let mut ports = Ports::bind(config.listen)?;
         let addresses = ports.addresses()?;
         let mut registry = Registry::default();
         let metrics = Metrics::new(&mut registry);
@@ -76,14 +80,20 @@ impl Server {
         let administrator = config.administrator_token_file.as_deref();
         let rules =
             AccessRules::read(config.require_tokens, administrator).map_err(ServerError::Administrator)?;
-        let traces = match config.traces.clone() {
-            Some(settings) => {
-                let collector = Collector::new(settings).map_err(ServerError::Traces)?;
-                Traces::start(collector, config.id, &config.cluster)?
-            }
+        let collector = config.traces.clone().map(Collector::new).transpose().map_err(ServerError::Traces)?;
+        let mut data_dir = DataDir::open(&config.data_dir, &config.cluster, config.id)?;
+        let mut this = advertised::member(&config, addresses, data_dir.identity()).await;
+        if this.id == NO_ID {
+            let admission;
+            (admission, ports) = discovery::wait_for_id(&config, this.clone(), ports, &tls, &metrics).await?;
+            data_dir.admit(&admission)?;
+            this.id = admission.id;
+        }
+        let id = this.id;
+        let traces = match collector {
+            Some(collector) => Traces::start(collector, id, &config.cluster)?,
             None => Traces::default(),
         };
-        let data_dir = DataDir::open(&config.data_dir, &config.cluster, config.id)?;
 
         let pool = ThreadPool::start(config.connection_threads)?;
         let threads = pool.threads();
@@ -91,8 +101,8 @@ impl Server {
         let (replica, inbox) = replica_handle();
         metrics::register_gauges(&mut registry, replica.clone());
         let (expel, expelled) = mpsc::channel(1);
-        let this = config.members.iter().find(|member| member.id == config.id);
-        let own_address = this.map_or_else(|| addresses.peer.to_string(), |this| this.peer_address.clone());
+        let own_address =
+            config.members.iter().find(|member| member.id == id).unwrap_or(&this).peer_address.clone();
         let identity = data_dir.identity().clone();
         let election_timeout = config.election_timeout.0;
         let transport = Transport::start(
@@ -105,16 +115,17 @@ impl Server {
             expel,
         );
         let recorder = Box::new(tollgate_metrics::Recorder::new(metrics.replica.clone()));
-        let running = driver::start(node_config(&config), data_dir, inbox, transport.clone(), recorder)?;
+        let node_config = node_config(&config, data_dir.founders()?);
+        let running = driver::start(node_config, data_dir, inbox, transport.clone(), recorder)?;
 
-        tokio::spawn(warn_of_differences(config.clone(), replica.status()));
-        let router = Router::new(config.id, replica.clone(), transport.clone());
+        tokio::spawn(reconcile::reconcile(config.clone(), this, replica.clone(), transport.dialer()));
+        let router = Router::new(id, replica.clone(), transport.clone());
         let refused = metrics.unauthenticated.clone();
         let access = Access::new(rules, replica.status(), router.clone(), refused);
         let stopping = CancellationToken::new();
         let node = Node {
             cluster: config.cluster.as_str().into(),
-            id: config.id,
+            id,
             router,
             access: Arc::new(access),
             status: replica.status(),
@@ -145,12 +156,13 @@ impl Server {
             warn!("{open}");
         }
         info!(
-            node = config.id,
+            node = id,
             cluster = config.cluster,
             version = VERSION,
             client = %addresses.client,
             peer = %addresses.peer,
             http = %addresses.http,
+            data_dir = %config.data_dir.display(),
             connection_threads = config.connection_threads,
             "serving"
         );
@@ -186,15 +198,6 @@ impl Server {
     }
 }
 
-/// Compares the configuration with the members of the cluster, as soon as this node is known to be one.
-async fn warn_of_differences(config: Config, mut status: watch::Receiver<Status>) {
-    let is_member = |status: &Status| status.members.by_id.contains_key(&config.id);
-    let Ok(status) = status.wait_for(is_member).await.map(|status| status.clone()) else { return };
-    for difference in config::differences(&config, &status.members) {
-        warn!("{difference}");
-    }
-}
-
 /// Loads the presets of the program and those of the configuration, and logs which files are used.
 fn load_presets(config: &Config) -> Result<Presets, PresetFileError> {
     let Loaded { presets, files } = preset::load(&config.presets)?;
@@ -205,9 +208,10 @@ fn load_presets(config: &Config) -> Result<Presets, PresetFileError> {
     Ok(presets)
 }
 
-fn node_config(config: &Config) -> NodeConfig {
-    let beginning = if config.join {
-        Beginning::Join
+/// `founders` are those that the data directory has from its admission.
+fn node_config(config: &Config, founders: Option<Members>) -> NodeConfig {
+    let beginning = if config.members.is_empty() {
+        founders.map_or(Beginning::Join, Beginning::Found)
     } else {
         let by_id = config.members.iter().map(|member: &Member| (member.id, member.clone())).collect();
         Beginning::Found(Members { by_id, ..Members::default() })
@@ -227,6 +231,10 @@ fn node_config(config: &Config) -> NodeConfig {
 /// As [`Server::start`] and [`Server::run`].
 pub async fn serve(config: Config) -> Result<(), ServerError> {
     let signals = Signals::listen()?;
-    let server = Server::start(config).await?;
+    let server = tokio::select! {
+        biased;
+        started = Server::start(config) => started?,
+        () = signals.first.cancelled() => return Ok(()),
+    };
     server.run_until(signals.first.cancelled(), signals.second.cancelled()).await
 }

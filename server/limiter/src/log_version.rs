@@ -65,6 +65,9 @@ impl LogVersion {
     /// Windows count a call for a period from its end if it was fast, or if programs are late.
     pub const CALLS_COUNT_FROM_THEIR_END: LogVersion = LogVersion(3);
 
+    /// The leader gives ids to new nodes, and a learner replaces the voter at its address.
+    pub const NODES_NUMBER_THEMSELVES: LogVersion = LogVersion(3);
+
     /// A refusal delays only the calls that it concerns.
     pub const REFUSALS_HAVE_A_SCOPE: LogVersion = LogVersion(3);
 

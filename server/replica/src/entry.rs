@@ -202,16 +202,16 @@ pub enum Change {
     /// The member leaves.
     #[n(2)]
     Remove(#[n(0)] NodeId),
-}
-
-impl Change {
-    /// The member that changes.
-    pub fn id(&self) -> NodeId {
-        match self {
-            Change::Add(member) => member.id,
-            Change::Promote(id) | Change::Remove(id) => *id,
-        }
-    }
+    /// The learner becomes a voter, and the voter at its address leaves. Known since [`LogVersion::NODES_NUMBER_THEMSELVES`].
+    #[n(3)]
+    Replace {
+        /// The voter.
+        #[n(0)]
+        old: NodeId,
+        /// The learner.
+        #[n(1)]
+        new: NodeId,
+    },
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@
 //!
 //! Beside that way:
 //!
+//! * [`discovery`] decides whether a node without an id founds a cluster or joins one.
 //! * [`peers`] is the interface to the other nodes, which the transport implements.
 //! * [`backup`] exports the state of a running node, or of a data directory.
 //! * [`fair_semaphore`] shares the queue of calls between those who call.
@@ -32,6 +33,7 @@ pub mod call;
 pub mod clock;
 pub mod cluster_time;
 pub mod digests;
+pub mod discovery;
 pub mod driver;
 pub mod echoes;
 pub mod entry;

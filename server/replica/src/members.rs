@@ -46,3 +46,24 @@ pub struct Members {
     #[n(1)]
     pub removed: BTreeSet<NodeId>,
 }
+
+impl Members {
+    /// The member that has this data directory.
+    pub fn with_incarnation(&self, incarnation: Option<Incarnation>) -> Option<&Member> {
+        self.by_id.values().find(|member| incarnation.is_some() && member.incarnation == incarnation)
+    }
+
+    /// The members at a peer address: two while one replaces the other.
+    pub fn at<'a>(&'a self, peer_address: &'a str) -> impl Iterator<Item = &'a Member> {
+        self.by_id.values().filter(move |member| member.peer_address.eq_ignore_ascii_case(peer_address))
+    }
+
+    /// The lowest id that no member has ever had.
+    pub fn unused_id(&self) -> NodeId {
+        let mut id = 1;
+        while self.by_id.contains_key(&id) || self.removed.contains(&id) {
+            id += 1;
+        }
+        id
+    }
+}

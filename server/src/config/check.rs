@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    env,
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
@@ -14,7 +15,7 @@ use tollgate_replica::{
     replica::{ELECTION_TICKS, TICK},
 };
 
-use super::{Config, Listen, Log, Pause, Settings, Size, log_filter::log_filter};
+use super::{Config, Listen, Log, Pause, Settings, Size, log_filter::log_filter, peers};
 use crate::{
     address, threads,
     tls::{ClientCertificates, PortTls, TlsSettings},
@@ -49,15 +50,20 @@ const DRAIN_MAX: Pause = Pause::from_millis(300_000);
 /// Fills the defaults, or says everything that is wrong.
 pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
     let mut faults = Faults(Vec::new());
-    let id = node_id(settings.node_id, &mut faults);
-    let data_dir = data_dir(settings.data_dir.clone(), &mut faults);
     let join = settings.join.unwrap_or(false);
+    let peers = peers::peers(&settings, &mut faults);
+    let advertise = peers::advertise(&settings, &mut faults);
+    let has_fixed_id = settings.node_id.is_some() || !settings.members.is_empty() || join;
+    let id = (has_fixed_id && peers.is_empty()).then(|| node_id(settings.node_id, &mut faults));
+    let data_dir = data_dir(settings.data_dir.clone().or_else(|| default_data_dir(id)), &mut faults);
     let listen = listen(&settings, &mut faults);
     let allowed_hosts = allowed_hosts(settings.allowed_hosts.clone(), &mut faults);
     let tls = tls(&settings, &mut faults);
     let cluster = cluster_name(settings.cluster.clone(), &mut faults);
     members(&settings.members, &mut faults);
-    this_member(id, join, &settings, &mut faults);
+    if let Some(id) = id {
+        this_member(id, join, &settings, &mut faults);
+    }
     let election_timeout = settings.election_timeout.unwrap_or(ELECTION_TIMEOUT);
     if !(ELECTION_TIMEOUT_MIN..=ELECTION_TIMEOUT_MAX).contains(&election_timeout) {
         let range = format_args!("must be from {ELECTION_TIMEOUT_MIN} to {ELECTION_TIMEOUT_MAX}");
@@ -84,6 +90,8 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
     let disk_reserve = settings.disk_reserve.unwrap_or(DISK_RESERVE);
     Ok(Config {
         id,
+        peers,
+        advertise,
         data_dir,
         join,
         listen,
@@ -106,10 +114,10 @@ pub fn check(settings: Settings) -> Result<Config, Vec<Fault>> {
     })
 }
 
-struct Faults(Vec<Fault>);
+pub(super) struct Faults(Vec<Fault>);
 
 impl Faults {
-    fn add(&mut self, key: &str, problem: impl ToString) {
+    pub(super) fn add(&mut self, key: &str, problem: impl ToString) {
         self.0.push(Fault { line: None, key: key.to_owned(), problem: problem.to_string() });
     }
 }
@@ -117,7 +125,10 @@ impl Faults {
 fn node_id(id: Option<NodeId>, faults: &mut Faults) -> NodeId {
     match id {
         Some(0) => faults.add("node.id", "must be 1 or more"),
-        None => faults.add("node.id", "is required: set it in the file, by --node-id or by TOLLGATE_NODE_ID"),
+        None => faults.add(
+            "node.id",
+            "is required with members or join: set it in the file, by --node-id or by TOLLGATE_NODE_ID; or use --peers instead",
+        ),
         Some(_) => {}
     }
     id.unwrap_or(0)
@@ -130,6 +141,13 @@ fn connection_threads(count: Option<u64>, faults: &mut Faults) -> usize {
         faults.add("node.connection_threads", format!("must be 1 to {}, not {count}", threads::COUNT_MAX));
         1
     })
+}
+
+/// A node with a fixed id has none: in an empty directory, it would found its cluster again.
+fn default_data_dir(id: Option<NodeId>) -> Option<PathBuf> {
+    let directory = |variable| env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    let share = directory("XDG_DATA_HOME").or_else(|| Some(directory("HOME")?.join(".local/share")))?;
+    id.is_none().then(|| share.join("tollgate"))
 }
 
 fn data_dir(dir: Option<PathBuf>, faults: &mut Faults) -> PathBuf {
@@ -258,7 +276,7 @@ fn this_member(id: NodeId, join: bool, settings: &Settings, faults: &mut Faults)
     }
     if settings.members.is_empty() {
         let problem = "is required: list all nodes, including this one, in the file, by --member or by \
-                       TOLLGATE_MEMBERS; or set join";
+                       TOLLGATE_MEMBERS; or set join; or leave out node.id";
         faults.add("cluster.members", problem);
         return;
     }

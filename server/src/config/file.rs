@@ -25,6 +25,7 @@ fn read_root<'i>(reader: &mut Reader<'i>, mut root: Section<'_, 'i>) -> Settings
     if let Some(mut node) = reader.section(&mut root, "node") {
         settings.node_id = reader.integer(&mut node, "id");
         settings.data_dir = reader.text(&mut node, "data_dir");
+        settings.advertise = reader.text(&mut node, "advertise");
         settings.join = reader.boolean(&mut node, "join");
         settings.huge_pages = reader.boolean(&mut node, "huge_pages");
         settings.connection_threads = reader.integer(&mut node, "connection_threads");
@@ -54,6 +55,7 @@ fn read_root<'i>(reader: &mut Reader<'i>, mut root: Section<'_, 'i>) -> Settings
     if let Some(mut cluster) = reader.section(&mut root, "cluster") {
         settings.cluster = reader.text(&mut cluster, "name");
         settings.election_timeout = reader.text(&mut cluster, "election_timeout");
+        settings.peers = reader.texts(&mut cluster, "peers").unwrap_or_default();
         let members = reader.sections(&mut cluster, "members");
         settings.members = members.into_iter().map(|member| read_member(reader, member)).collect();
         reader.finish(cluster);

@@ -7,6 +7,7 @@ mod check;
 mod file;
 mod log_filter;
 mod pause;
+mod peers;
 mod recorded;
 mod settings;
 mod size;
@@ -27,11 +28,15 @@ use crate::{tls::TlsSettings, traces::TracesSettings};
 /// A configuration without faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This node's number: 1 or more.
-    pub id: NodeId,
+    /// This node's number: 1 or more. `None`: the cluster gives it one, and the data directory keeps it.
+    pub id: Option<NodeId>,
+    /// The peer addresses of the founders, for a node without `id`. Empty: this node alone.
+    pub peers: Vec<String>,
+    /// The host by which others reach this node; an IPv6 address is in brackets.
+    pub advertise: Option<String>,
     /// Where its log and snapshots live.
     pub data_dir: PathBuf,
-    /// It starts without members, and waits until the leader of the cluster to which it was added contacts it.
+    /// It never founds a cluster. With `id`, it waits until the leader of the cluster to which it was added contacts it.
     pub join: bool,
     /// How long it serves on after it was asked to stop, while it reports that it is not ready.
     pub drain: Pause,
@@ -49,7 +54,7 @@ pub struct Config {
     pub administrator_token_file: Option<PathBuf>,
     /// The name that all members share.
     pub cluster: String,
-    /// The first members of the cluster, this node among them, by id; empty with `join`. Only read while the data directory
+    /// The first members of the cluster, this node among them, by id; empty with `join` or without `id`. Only read while the data directory
     /// is empty: afterwards the replicated membership counts.
     pub members: Vec<Member>,
     /// Followers that receive nothing from the leader for this long, or up to twice as long, elect another.

@@ -1,12 +1,12 @@
 //! Compares the configuration with the members that the cluster has recorded: those count once the data directory is not empty.
 
-use tollgate_replica::members::{Member, Members};
+use tollgate_replica::members::{Member, Members, NodeId};
 
 use super::Config;
 use crate::address;
 
 /// What in the configuration has no effect, or does not fit, and what to do about it.
-pub fn differences(config: &Config, recorded: &Members) -> Vec<String> {
+pub fn differences(config: &Config, id: NodeId, recorded: &Members) -> Vec<String> {
     let configured = config.members.iter().filter_map(|member| {
         let Some(known) = recorded.by_id.get(&member.id) else {
             return (!recorded.removed.contains(&member.id)).then(|| {
@@ -28,7 +28,7 @@ pub fn differences(config: &Config, recorded: &Members) -> Vec<String> {
             member.id
         ))
     });
-    let unreachable = recorded.by_id.get(&config.id).and_then(|this| {
+    let unreachable = recorded.by_id.get(&id).and_then(|this| {
         let listens = [
             ("listen.client", config.listen.client, &this.client_address),
             ("listen.peer", config.listen.peer, &this.peer_address),
@@ -69,7 +69,7 @@ members = [
         let config = |text: &str| check(read(text).unwrap()).unwrap();
         let members = config(CONFIGURATION).members.into_iter().map(|member| (member.id, member)).collect();
         let recorded = Members { by_id: members, ..Members::default() };
-        assert_eq!(differences(&config(CONFIGURATION), &recorded), Vec::<String>::new());
+        assert_eq!(differences(&config(CONFIGURATION), 1, &recorded), Vec::<String>::new());
 
         for (old, new, expected) in [
             (
@@ -79,11 +79,11 @@ members = [
             ),
             ("id = 2", "id = 3", "cluster.members lists node 3, which is not in the cluster"),
         ] {
-            let found = differences(&config(&CONFIGURATION.replace(old, new)), &recorded);
+            let found = differences(&config(&CONFIGURATION.replace(old, new)), 1, &recorded);
             assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
         }
         let join = "[node]\nid = 1\ndata_dir = \"d\"\njoin = true\n[listen]\npeer = \"0.0.0.0:7601\"\n";
-        let found = differences(&config(join), &recorded);
+        let found = differences(&config(join), 1, &recorded);
         assert!(
             found.len() == 1 && found[0].starts_with("listen.client is 127.0.0.1:7600, which"),
             "{found:?}"

@@ -25,15 +25,25 @@ const TLS_KEYS: &str =
 /// The settings from one source. An absent setting comes from the next source, and finally from the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct Settings {
-    /// This node's id: 1 or more, and never reused in the cluster. Required as a flag, in the file or in the environment.
+    /// This node's id: 1 or more, and never reused in the cluster. Only with --member or --join; otherwise the cluster gives the id.
     #[arg(long, env = "TOLLGATE_NODE_ID", value_name = "ID")]
     pub node_id: Option<NodeId>,
 
-    /// The directory for the log and snapshots, created if missing. Required as a flag, in the file or in the environment.
+    /// The directory for the log and snapshots, created if missing. Required with --node-id [default: ~/.local/share/tollgate].
     #[arg(long, env = "TOLLGATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// Start without a member list, and wait until `tollgate cluster add` adds this node to a running cluster.
+    /// The peer addresses of the nodes that found the cluster, the same list on every node. A node that is not in the list only
+    /// joins [default: this node alone].
+    #[arg(long, env = "TOLLGATE_PEERS", value_delimiter = ',', value_name = "HOST:PORT,…")]
+    pub peers: Vec<String>,
+
+    /// The DNS name or IP address by which nodes and clients reach this node [default: its name in --peers, the address of
+    /// --listen-peer, or the machine's host name].
+    #[arg(long, env = "TOLLGATE_ADVERTISE", value_name = "HOST")]
+    pub advertise: Option<String>,
+
+    /// Never found a cluster. With --node-id, wait until `tollgate cluster add` adds this node to a running cluster.
     #[arg(long, env = "TOLLGATE_JOIN", num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "BOOL")]
     pub join: Option<bool>,
@@ -84,7 +94,7 @@ pub struct Settings {
     #[arg(long, env = "TOLLGATE_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
 
-    /// An initial member of the cluster. Repeat for each, including this node. In the environment, separate with `;`.
+    /// An initial member with a fixed id, instead of --peers. Repeat for each, including this node. In the environment, separate with `;`.
     #[arg(long = "member", env = "TOLLGATE_MEMBERS", value_delimiter = ';', value_parser = parse_member,
           value_name = "id=ID,peer=HOST:PORT,client=HOST:PORT[,http=HOST:PORT]")]
     pub members: Vec<Member>,
@@ -162,6 +172,8 @@ impl Settings {
         Settings {
             node_id: self.node_id.or(below.node_id),
             data_dir: self.data_dir.or(below.data_dir),
+            peers: if self.peers.is_empty() { below.peers } else { self.peers },
+            advertise: self.advertise.or(below.advertise),
             join: self.join.or(below.join),
             listen_client: self.listen_client.or(below.listen_client),
             listen_peer: self.listen_peer.or(below.listen_peer),

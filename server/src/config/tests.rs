@@ -35,7 +35,7 @@ members = [
 fn the_example_is_valid_and_states_the_defaults() {
     let settings = read(include_str!("../../../deploy/tollgate.toml")).unwrap();
     let example = check(settings.clone()).unwrap();
-    assert_eq!((example.id, example.members.len(), example.cluster.as_str()), (1, 3, "tollgate"));
+    assert_eq!((example.id, example.peers.len(), example.cluster.as_str()), (None, 3, "tollgate"));
 
     let silent = Settings {
         cluster: None,
@@ -74,7 +74,7 @@ fn flags_count_more_than_the_file() {
         "--log-format=json",
     ]);
     let config = check(flags.settings.over(read(GOOD).unwrap())).unwrap();
-    assert_eq!((config.id, config.listen.client.port()), (2, 9000));
+    assert_eq!((config.id, config.listen.client.port()), (Some(2), 9000));
     assert_eq!((config.election_timeout, config.log.format), (Pause::from_millis(1_000), LogFormat::Json));
     assert_eq!(config.data_dir, PathBuf::from("/var/lib/tollgate"));
 }
@@ -159,6 +159,16 @@ fn join_needs_no_members() {
 }
 
 #[test]
+fn peers_need_no_id() {
+    let listen = ["--data-dir=d", "--listen-peer=[::]:7601", "--listen-client=[::]:7600"];
+    let config =
+        check(flags(&[&listen[..], &["--peers=A:7601, b:7601", "--advertise=fd00::1"]].concat()).settings);
+    let config = config.unwrap();
+    assert_eq!((config.id, config.advertise.as_deref()), (None, Some("[fd00::1]")));
+    assert_eq!(config.peers, ["a:7601", "b:7601"]);
+}
+
+#[test]
 fn each_fault_names_its_key() {
     let member = |fields: &str| {
         GOOD.replace("{ id = 2, peer = \"127.0.0.1:7611\", client = \"127.0.0.1:7610\" }", fields)
@@ -230,6 +240,14 @@ fn each_fault_names_its_key() {
         (format!("{GOOD}[storage]\nsnapshot_log = \"1B\""), "storage.snapshot_log: must be at least 1MiB"),
         (format!("{GOOD}[log]\nlevel = \"a=b=c\""), "log.level: must be error, warn"),
         (format!("{GOOD}[log]\nformat = \"jsn\""), "log.format: `jsn` is unknown; did you mean `json`?"),
+        (format!("{GOOD}peers = [\"localhost:1\"]"), "node.id: must be absent with cluster.peers"),
+        ("[cluster]\npeers = [\"a\"]".to_owned(), "cluster.peers: `a` must be host:port"),
+        ("[cluster]\npeers = [\"a:1\", \"A:1\"]".to_owned(), "cluster.peers: lists a:1 twice"),
+        ("[cluster]\npeers = [\"a:1\"]".to_owned(), "listen.peer: is required"),
+        ("[node]\nadvertise = \"a\"".to_owned(), "listen.client: is required"),
+        ("[node]\nadvertise = \"a:7601\"".to_owned(), "node.advertise: must be the DNS name"),
+        ("[node]\nadvertise = \"0.0.0.0\"".to_owned(), "node.advertise: must be the DNS name"),
+        ("[node]\nid = 1".to_owned(), "cluster.members: is required"),
         (format!("{GOOD}[node"), "this is not TOML"),
         (GOOD.replace("[node]", "[node]\njoin = true"), "cluster.members: must be absent with join"),
     ];
@@ -249,9 +267,10 @@ fn all_faults_come_at_once_with_their_lines() {
 
 #[test]
 fn all_that_is_required_is_named_at_once() {
-    let faults = faults_of("");
+    let faults =
+        faults_of("[node]\njoin = true\n[cluster]\nmembers = [{ id = 1, peer = \"a:1\", client = \"a:2\" }]");
     assert_eq!(faults.len(), 3, "{faults:#?}");
-    for (fault, flag) in faults.iter().zip(["--node-id", "--data-dir", "--member"]) {
+    for (fault, flag) in faults.iter().zip(["--node-id", "--data-dir", "must be absent"]) {
         assert!(fault.contains(flag), "{fault}");
     }
 }

@@ -47,10 +47,15 @@ impl Ports {
     /// Binds all three, or says which setting to change.
     pub fn bind(listen: Listen) -> Result<Ports, BindError> {
         Ok(Ports {
-            client: bind("listen.client", "listen-client", "TOLLGATE_LISTEN_CLIENT", listen.client)?,
+            client: Ports::bind_client(listen.client)?,
             peer: bind("listen.peer", "listen-peer", "TOLLGATE_LISTEN_PEER", listen.peer)?,
             http: bind("listen.http", "listen-http", "TOLLGATE_LISTEN_HTTP", listen.http)?,
         })
+    }
+
+    /// Binds the port for clients alone.
+    pub fn bind_client(address: SocketAddr) -> Result<TcpListener, BindError> {
+        bind("listen.client", "listen-client", "TOLLGATE_LISTEN_CLIENT", address)
     }
 
     /// The addresses of the ports; the system chose the port where 0 was given.

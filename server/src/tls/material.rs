@@ -17,7 +17,7 @@ use tollgate_replica::members::NodeId;
 use x509_parser::parse_x509_certificate;
 
 use super::{
-    peer::{OnlyNodes, dns_names, name_of},
+    peer::{OnlyNodes, dns_names, name_of, name_of_any},
     settings::{ClientCertificates, PortTls},
 };
 
@@ -47,8 +47,8 @@ pub enum Callers {
     Nodes {
         /// The cluster's name.
         cluster: String,
-        /// This node.
-        node: NodeId,
+        /// This node, if its id is fixed.
+        node: Option<NodeId>,
     },
 }
 
@@ -131,16 +131,19 @@ fn check_name(
     file: &Path,
     certificate: &CertificateDer<'_>,
     cluster: &str,
-    node: NodeId,
+    node: Option<NodeId>,
 ) -> Result<(), TlsError> {
-    let (names, own) = (dns_names(certificate), name_of(cluster, node));
-    if names.contains(&own) {
+    let (names, any) = (dns_names(certificate), name_of_any(cluster));
+    let own = node.map_or_else(|| any.clone(), |node| name_of(cluster, node));
+    if names.contains(&own) || names.contains(&any) {
         return Ok(());
     }
     let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
-    let problem = format!(
-        "is for {names}, but other nodes expect {own}: create it with `tollgate cert node {node} --cluster {cluster} --host …`"
-    );
+    let command = match node {
+        Some(node) => format!("tollgate cert node {node} --cluster {cluster} --host …"),
+        None => format!("tollgate cert node 1 --cluster {cluster} --host '{any}' --host …"),
+    };
+    let problem = format!("is for {names}, but other nodes expect {own}: create it with `{command}`");
     Err(TlsError::new(file, problem))
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The certificate of node 2 of the cluster `tollgate` has the DNS name `node-2.tollgate.tollgate`. No resolver has to know it: it
 //! binds the id, wherever the node runs. Certificates of clients have no such name, and so the same authority may sign both.
+//!
+//! A node that gets its id from the cluster cannot know it beforehand. Its certificate has the name `*.tollgate.tollgate`, which stands
+//! for every id.
 
 use std::sync::Arc;
 
@@ -19,6 +22,11 @@ pub fn name_of(cluster: &str, node: NodeId) -> String {
     format!("node-{node}.{cluster}.tollgate")
 }
 
+/// The DNS name in a certificate that any node of the cluster may use.
+pub fn name_of_any(cluster: &str) -> String {
+    format!("*.{cluster}.tollgate")
+}
+
 /// The DNS names that a certificate is for; none if it cannot be read.
 pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return Vec::new() };
@@ -33,9 +41,10 @@ pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 /// Whether the name is that of some node of the cluster.
 fn is_node(name: &str, cluster: &str) -> bool {
     let id = name.strip_prefix("node-").and_then(|rest| rest.split_once('.'));
-    id.is_some_and(|(id, rest)| {
+    let is_one = id.is_some_and(|(id, rest)| {
         id.parse::<NodeId>().is_ok_and(|id| name_of(cluster, id) == name) && !rest.is_empty()
-    })
+    });
+    is_one || name == name_of_any(cluster)
 }
 
 /// Accepts the certificates of the cluster's nodes, and no others of the same authorities.

@@ -198,12 +198,12 @@ impl Mismatch {
 pub enum Expelled {
     /// Its disk was wiped.
     #[error(
-        "the cluster knows node {0} by another data directory. Is node.data_dir right, and its disk mounted? If so, this one is new or was restored, and has lost what the node acknowledged: remove member {0}, add this machine under a new id, and start it with join = true and an empty data_dir"
+        "the cluster knows node {0} by another data directory. Is node.data_dir right, and its disk mounted? If so, this one is new or was restored, and has lost what the node acknowledged: remove member {0}, add this machine under a new id, and start it with join = true and an empty data_dir. A node without node.id needs only an empty data_dir, and cluster.peers that name a running member"
     )]
     Wiped(NodeId),
     /// It was removed, and its id cannot be used again.
     #[error(
-        "node {0} was removed from the cluster, and a removed id is never used again: add it under a new id"
+        "node {0} was removed from the cluster, and a removed id is never used again: add it under a new id. A node without node.id joins by itself once you empty its data_dir"
     )]
     Removed(NodeId),
     /// Its version is too old for what the cluster does since its upgrade.

@@ -1,7 +1,7 @@
 //! The connection to one peer, with reconnects: one HTTP/2 connection, on it one stream of Raft messages and one of
 //! forwarded calls, both long-lived. When either ends, both are closed.
 
-use std::{error::Error, fs::File, path::Path, sync::Arc, time::Duration};
+use std::{fs::File, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
@@ -17,11 +17,7 @@ use tollgate_replica::{
     members::NodeId,
     replies::{Replies, Respondent},
 };
-use tonic::{
-    Code, Request, Status, Streaming,
-    metadata::MetadataMap,
-    transport::{Channel, Endpoint},
-};
+use tonic::{Request, Status, Streaming, metadata::MetadataMap, transport::Channel};
 use tracing::{debug, info, warn};
 
 use super::{
@@ -29,11 +25,11 @@ use super::{
     batch::batches,
     calls::{self, FORWARDED_QUEUED_MAX, ForwardedCalls},
     converse::{self, Outgoing},
+    dial::{Lost, in_time},
     handshake::{Addressee, Introduction},
     shared::Shared,
     snapshot,
 };
-use crate::tls::peer;
 
 /// Messages queued for a peer; beyond it they are dropped, and Raft resends them.
 const MESSAGES_QUEUED_MAX: usize = 4_096;
@@ -44,13 +40,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause: this node reconnects to a peer that comes back within this time, or at once if the peer connects
 /// first.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-
-/// For the connection, and again for the handshake of each of its two streams.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The interval between keep-alive pings, and how long the peer may take to acknowledge one, in election timeouts: a peer
-/// that is cut off without closing the connection is noticed after the sum.
-const KEEP_ALIVE: (u32, u32) = (2, 4);
 
 /// The connection to one peer.
 pub struct Link {
@@ -66,28 +55,6 @@ struct Session {
     client: PeerServiceClient<Channel>,
     messages: mpsc::Sender<Outgoing>,
     calls: Arc<ForwardedCalls>,
-}
-
-/// Why there is no connection.
-#[derive(Debug, thiserror::Error)]
-enum Lost {
-    #[error("it cannot be reached: {}", innermost(.0))]
-    Unreachable(#[from] tonic::transport::Error),
-    #[error("it does not answer in time")]
-    TimedOut,
-    #[error("it refuses: {}", refusal(.0))]
-    Refused(Status),
-    #[error("the connection ended{}", .0.as_ref().map(|status| format!(": {}", status.message())).unwrap_or_default())]
-    Ended(Option<Status>),
-}
-
-/// What a node says, or what it means that it says nothing.
-fn refusal(status: &Status) -> &str {
-    match (status.message(), status.code()) {
-        ("", Code::Unimplemented) => "this is not its port for nodes; is it the one for clients?",
-        ("", code) => code.description(),
-        (message, _) => message,
-    }
 }
 
 impl Link {
@@ -191,7 +158,7 @@ impl Link {
     }
 
     async fn connect(&self, shared: &Shared) -> Result<(Session, Streams), Lost> {
-        let channel = self.open(shared).await?;
+        let channel = shared.dialer.open(self.peer, &self.address).await?;
         let mut client = PeerServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
 
         let (messages, queued) = mpsc::channel(MESSAGES_QUEUED_MAX);
@@ -207,27 +174,6 @@ impl Link {
         let calls = Arc::new(ForwardedCalls::new(forwarded));
         let streams = Streams { peer, acks: acks.into_inner(), replies: replies.into_inner() };
         Ok((Session { client, messages, calls }, streams))
-    }
-
-    /// Connects by TLS, if this node has it. While the nodes move to it, one that does not speak it yet is reached in plain text.
-    async fn open(&self, shared: &Shared) -> Result<Channel, Lost> {
-        let Some(tls) = &shared.tls else { return connect_by(self.endpoint("http", shared)?).await };
-        let name = peer::name_of(&shared.identity.cluster, self.peer);
-        let encrypted = self.endpoint("https", shared)?.tls_config(tls.client_config(&name))?;
-        match connect_by(encrypted).await {
-            Err(_) if tls.accepts_plaintext() => connect_by(self.endpoint("http", shared)?).await,
-            connected => connected,
-        }
-    }
-
-    fn endpoint(&self, scheme: &str, shared: &Shared) -> Result<Endpoint, Lost> {
-        let endpoint = Endpoint::from_shared(format!("{scheme}://{}", self.address))?;
-        Ok(endpoint
-            .connect_timeout(HANDSHAKE_TIMEOUT)
-            .tcp_nodelay(true)
-            .http2_keep_alive_interval(KEEP_ALIVE.0 * shared.election_timeout)
-            .keep_alive_timeout(KEEP_ALIVE.1 * shared.election_timeout)
-            .keep_alive_while_idle(true))
     }
 
     fn request<T>(&self, shared: &Shared, body: T) -> Request<T> {
@@ -263,15 +209,6 @@ impl Drop for OpenSession<'_> {
     }
 }
 
-/// What the system says: the library's own words are "transport error".
-fn innermost(error: &(dyn Error + 'static)) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
-}
-
 async fn until_end(mut acks: Streaming<PeerAck>) -> Option<Status> {
     loop {
         match acks.message().await {
@@ -280,12 +217,4 @@ async fn until_end(mut acks: Streaming<PeerAck>) -> Option<Status> {
             Err(status) => return Some(status),
         }
     }
-}
-
-async fn connect_by(endpoint: Endpoint) -> Result<Channel, Lost> {
-    Ok(in_time(endpoint.connect()).await??)
-}
-
-async fn in_time<F: Future>(future: F) -> Result<F::Output, Lost> {
-    timeout(HANDSHAKE_TIMEOUT, future).await.map_err(|_| Lost::TimedOut)
 }

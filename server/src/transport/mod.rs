@@ -5,7 +5,8 @@
 //! of them cuts one direction, as on any network; Raft is made for that.
 //!
 //! * [`handshake`]: which nodes may connect to each other. Nothing passes before it.
-//! * [`link`]: the connection to one peer, with reconnects.
+//! * [`link`]: the connection to one peer, with reconnects. [`dial`] opens it.
+//! * [`discover`]: the questions of nodes without an id. [`newcomer`] is the peer port of such a node.
 //! * [`converse`]: Raft messages and beats (the state of a node, sent regularly); lossy, checked before the replica sees
 //!   them.
 //! * [`calls`] and [`serve`]: client calls that a follower forwards to the leader, both sides.
@@ -20,8 +21,11 @@ mod batch;
 mod calls;
 pub mod contacts;
 mod converse;
+pub mod dial;
+mod discover;
 pub mod handshake;
 mod link;
+pub mod newcomer;
 mod serve;
 pub mod service;
 mod shared;
@@ -44,7 +48,9 @@ use tollgate_replica::{
 };
 use tracing::{info, warn};
 
-use self::{contacts::Contacts, converse::Outgoing, handshake::Expelled, service::Peer, shared::Shared};
+use self::{
+    contacts::Contacts, converse::Outgoing, dial::Dialer, handshake::Expelled, service::Peer, shared::Shared,
+};
 use crate::{router::Forward, threads::Threads, tls::LiveTls, version::Versions};
 
 /// The largest message between nodes: far above a batch, for the one large entry or reply that does not divide.
@@ -98,6 +104,11 @@ impl Transport {
     /// Which members this node reaches, and which reach it.
     pub fn contacts(&self) -> Contacts {
         self.shared.contacts.clone()
+    }
+
+    /// How this node connects to others.
+    pub fn dialer(&self) -> Dialer {
+        self.shared.dialer.clone()
     }
 
     /// Disconnects from all peers; open calls fail.

@@ -8,8 +8,8 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tollgate_proto::peer::v1::{
-    ForwardBatch, ForwardReply, PeerAck, PeerBatch, SnapshotChunk, SnapshotReceipt,
-    peer_service_server::PeerService,
+    DiscoverRequest, DiscoverResponse, ForwardBatch, ForwardReply, PeerAck, PeerBatch, SnapshotChunk,
+    SnapshotReceipt, peer_service_server::PeerService,
 };
 use tollgate_replica::{handle::PeerEvent, members::NodeId};
 use tonic::{Request, Response, Status, Streaming};
@@ -17,6 +17,7 @@ use tracing::warn;
 
 use super::{
     converse::{self, Ended},
+    discover,
     handshake::{Addressee, Introduction},
     serve,
     shared::Shared,
@@ -55,7 +56,8 @@ impl Peer {
         let addressee = Addressee::read(request.metadata())?;
         let names = OtherSide::of(request.extensions()).map(OtherSide::certificate_names).unwrap_or_default();
         let name = peer::name_of(&self.shared.identity.cluster, caller.node);
-        if !names.is_empty() && !names.contains(&name) {
+        let any = peer::name_of_any(&self.shared.identity.cluster);
+        if !names.is_empty() && !names.contains(&name) && !names.contains(&any) {
             warn!(caller = caller.node, "a caller is refused: its certificate is not for {name}");
             return Err(Status::permission_denied(format!("the certificate is not for {name}")));
         }
@@ -136,5 +138,13 @@ impl PeerService for Peer {
             return Err(Status::unavailable("the replica is busy; Raft tries again"));
         }
         Ok(self.introduced(SnapshotReceipt {}))
+    }
+
+    async fn discover(
+        &self,
+        request: Request<DiscoverRequest>,
+    ) -> Result<Response<DiscoverResponse>, Status> {
+        let question = discover::question(request.get_ref(), &self.shared.identity.cluster)?;
+        Ok(discover::response(&discover::answer(&self.shared, question).await))
     }
 }

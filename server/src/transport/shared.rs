@@ -23,6 +23,7 @@ use tracing::{error, warn};
 use super::{
     contacts::Contacts,
     converse::Outgoing,
+    dial::Dialer,
     handshake::{self, Addressee, Expelled, Introduction, Meaning, Mismatch, meaning},
     link::Link,
 };
@@ -36,12 +37,10 @@ const GUESTS_MAX: usize = 16;
 pub struct Shared {
     pub(super) identity: Identity,
     introduction: Introduction,
-    pub(super) election_timeout: Duration,
     pub(super) replica: ReplicaHandle,
     pub(super) echoes: Mutex<Echoes>,
     versions: Versions,
-    /// By which it connects to the others.
-    pub(super) tls: Option<Arc<LiveTls>>,
+    pub(super) dialer: Dialer,
     pub(super) contacts: Contacts,
     pub(super) closed: CancellationToken,
     expelled: mpsc::Sender<Expelled>,
@@ -82,13 +81,12 @@ impl Shared {
         let incarnations = BTreeMap::from([(identity.node, identity.incarnation)]);
         let topology = Mutex::new(Topology { incarnations, ..Topology::default() });
         Shared {
+            dialer: Dialer { cluster: identity.cluster.clone(), tls, election_timeout },
             identity,
             introduction,
-            election_timeout,
             replica,
             echoes: Mutex::new(Echoes::new(rand::random())),
             versions,
-            tls,
             contacts: Contacts::default(),
             closed: CancellationToken::new(),
             expelled,
@@ -237,8 +235,11 @@ impl Shared {
         topology.guests.retain(|id, _| !members.by_id.contains_key(id) && !members.removed.contains(id));
         let of_members = members.by_id.values().map(|member| (member.id, member.peer_address.clone()));
         let of_guests = topology.guests.iter().map(|(id, address)| (*id, address.clone()));
-        let wanted: BTreeMap<NodeId, String> =
-            of_members.chain(of_guests).filter(|(id, _)| *id != self.identity.node).collect();
+        // The member that this node replaces has the same address.
+        let own_address = members.by_id.get(&self.identity.node).map(|this| &this.peer_address);
+        let is_other =
+            |(id, address): &(NodeId, String)| *id != self.identity.node && Some(address) != own_address;
+        let wanted: BTreeMap<NodeId, String> = of_members.chain(of_guests).filter(is_other).collect();
         topology.links.retain(|id, running| wanted.get(id).is_some_and(|at| at == running.link.address()));
         for (id, address) in wanted {
             topology.links.entry(id).or_insert_with(|| {

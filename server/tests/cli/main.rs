@@ -15,6 +15,7 @@ mod failover;
 mod history;
 mod members;
 mod metrics;
+mod newcomers;
 mod orders;
 mod permits;
 mod plans;

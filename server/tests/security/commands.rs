@@ -64,7 +64,7 @@ fn certificates_of_a_small_cluster_are_made_by_a_few_commands() {
         client_certificates: ClientCertificates::Required,
         plaintext: false,
     };
-    for callers in [Callers::Clients, Callers::Nodes { cluster: "tollgate".to_owned(), node: 1 }] {
+    for callers in [Callers::Clients, Callers::Nodes { cluster: "tollgate".to_owned(), node: Some(1) }] {
         Material::new(&settings, &callers, Files::read(&settings).unwrap()).unwrap();
     }
 }

@@ -210,7 +210,7 @@ async fn both_are_served_while_clients_move() {
 async fn the_port_for_nodes_refuses_clients_of_the_same_authority() {
     let ours = authority();
     let node = |id| issue(&ours, &peer::name_of("prod", id), Usage::Node);
-    let callers = Callers::Nodes { cluster: "prod".to_owned(), node: 1 };
+    let callers = Callers::Nodes { cluster: "prod".to_owned(), node: Some(1) };
     let port = Port::start(&node(1), &ours, callers, PortTls::default()).await;
     let calling = |issued: &Issued| showing(&ours, issued).domain_name(peer::name_of("prod", 1));
     port.call(Some(calling(&node(2)))).await.unwrap();

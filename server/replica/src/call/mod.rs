@@ -79,6 +79,10 @@ pub enum Call {
     /// [`ReplicaError::NotLeader`].
     #[n(8)]
     CountWork(#[n(0)] WorkReport),
+    /// Give a node without an id a new one, and add it as a learner. Only the leader's own transport calls this, after it has reached
+    /// that data directory at the member's peer address.
+    #[n(16)]
+    Admit(#[n(0)] Member),
 }
 
 /// How long a request may wait for its turn. The time counts from the first try, even if another node led then.
@@ -202,6 +206,7 @@ impl Call {
         match self {
             Call::Command { command, .. } => command.needed_rules(),
             Call::MoveMember(_) => LogVersion::MEMBERS_MOVE,
+            Call::Admit(_) => LogVersion::NODES_NUMBER_THEMSELVES,
             Call::OfToken { call, .. } => call.needed_rules().max(LogVersion::TOKENS),
             Call::Query(Query::History { .. }) => LogVersion::HISTORY,
             _ => LogVersion::FIRST,

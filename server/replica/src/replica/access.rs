@@ -96,6 +96,7 @@ impl<C> Replica<C> {
             },
             Call::CountWork(work) => check_on(token, Permits, &work.resource),
             Call::AddMember(_)
+            | Call::Admit(_)
             | Call::MoveMember(_)
             | Call::RemoveMember(_)
             | Call::TransferLeadership(_)

@@ -164,6 +164,7 @@ impl<C> Replica<C> {
                 self.reply(open.caller, Err(ReplicaError::TokenEnded))
             }
             Call::AddMember(member) => self.add_member(member, open.caller),
+            Call::Admit(member) => self.admit(member, open.caller),
             Call::MoveMember(member) => self.move_member(member, open.caller),
             Call::RemoveMember(id) => self.remove_member(id, open.caller),
             Call::RegisterIncarnation { id, incarnation } => {

@@ -19,9 +19,6 @@ use super::{
 /// Ticks in which the voters that a removal would leave have to acknowledge an entry.
 const REMOVAL_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
-/// A learner that lacks no more entries than this is promoted: it can acknowledge the next ones as a voter.
-const PROMOTION_LAG_MAX: u64 = 100;
-
 /// A change that was proposed and is not finished.
 pub(super) struct PendingChange<C> {
     pub caller: Option<C>,
@@ -137,26 +134,7 @@ impl<C> Replica<C> {
         if answering.len() > missing.len() { Vec::new() } else { missing }
     }
 
-    /// Promotes a learner that has caught up; one at a time. Only what it has acknowledged to this leader counts: one that nobody has
-    /// ever reached lacks little, too, while the log is short.
-    pub(super) fn promote_learners(&mut self) {
-        let last = self.node.raft.raft_log.last_index();
-        let has_caught_up = |id: &NodeId| {
-            let progress = self.node.raft.prs().get(*id);
-            let is_heard = |matched| matched > 0 && self.recent_peer(*id).is_some();
-            progress.is_some_and(|progress| {
-                (is_heard(progress.matched) || seeded_bug!("unheard-learner-votes"))
-                    && progress.matched + PROMOTION_LAG_MAX >= last
-            })
-        };
-        if self.can_change()
-            && let Some(id) = self.machine.learners().iter().copied().find(has_caught_up)
-        {
-            self.propose_change(Change::Promote(id), None);
-        }
-    }
-
-    fn can_change(&self) -> bool {
+    pub(super) fn can_change(&self) -> bool {
         let leadership = self.leadership.as_ref();
         leadership.is_some_and(|l| l.is_established && l.change.is_none() && l.removal.is_none())
             && self.handover.is_none()
@@ -164,7 +142,7 @@ impl<C> Replica<C> {
             && !self.node.raft.has_pending_conf()
     }
 
-    fn propose_change(&mut self, change: Change, caller: Option<C>) {
+    pub(super) fn propose_change(&mut self, change: Change, caller: Option<C>) {
         let proposed = self.can_change().then(|| {
             let raft_change = self.raft_change(&change);
             self.node.propose_conf_change(Vec::new(), raft_change)
@@ -179,20 +157,27 @@ impl<C> Replica<C> {
     }
 
     fn raft_change(&self, change: &Change) -> ConfChangeV2 {
-        let mut single = ConfChangeSingle { node_id: change.id(), ..ConfChangeSingle::default() };
-        single.set_change_type(match change {
-            Change::Add(member) if self.machine.voters().contains(&member.id) => ConfChangeType::AddNode,
-            Change::Add(_) => ConfChangeType::AddLearnerNode,
-            Change::Promote(_) => ConfChangeType::AddNode,
-            Change::Remove(_) => ConfChangeType::RemoveNode,
-        });
-        let changes_voters = match change {
-            Change::Add(_) => false,
-            Change::Promote(_) => true,
-            Change::Remove(id) => self.machine.voters().contains(id),
+        use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
+        let is_voter = |id: &NodeId| self.machine.voters().contains(id);
+        let (steps, changes_voters) = match change {
+            Change::Add(member) if is_voter(&member.id) => (vec![(AddNode, member.id)], false),
+            Change::Add(member) => {
+                // A learner at the same address has lost its disk before it could vote.
+                let others = self.machine.members().at(&member.peer_address).map(|other| other.id);
+                let lost = others.filter(|id| *id != member.id && !is_voter(id)).map(|id| (RemoveNode, id));
+                (lost.chain([(AddLearnerNode, member.id)]).collect(), false)
+            }
+            Change::Promote(id) => (vec![(AddNode, *id)], true),
+            Change::Remove(id) => (vec![(RemoveNode, *id)], is_voter(id)),
+            Change::Replace { old, new } => (vec![(AddNode, *new), (RemoveNode, *old)], true),
         };
+        let singles = steps.into_iter().map(|(change_type, node_id)| ConfChangeSingle {
+            change_type,
+            node_id,
+            ..ConfChangeSingle::default()
+        });
         let mut raft_change = ConfChangeV2::default();
-        raft_change.set_changes(vec![single].into());
+        raft_change.set_changes(singles.collect());
         raft_change.set_transition(match changes_voters {
             true => ConfChangeTransition::Implicit,
             false => ConfChangeTransition::Auto,
@@ -212,14 +197,18 @@ impl<C> Replica<C> {
             pending.in_force_at.is_some_and(|at| at < index || pending.caller.is_none())
         };
         let Some(done) = self.take_change(is_known) else { return };
-        if let Change::Promote(id) = done.change {
-            info!("node {id} has caught up: it votes from now on");
+        match done.change {
+            Change::Promote(id) => info!("node {id} has caught up: it votes from now on"),
+            Change::Replace { old, new } => {
+                info!("node {new} has caught up: it votes in the place of node {old}")
+            }
+            Change::Add(_) | Change::Remove(_) => {}
         }
         let Some(caller) = done.caller else { return };
         let changed = match done.change {
             Change::Add(Member { id, .. }) => self.member_view(id).map(MemberChange::Added),
             Change::Remove(_) => Some(MemberChange::Removed),
-            Change::Promote(_) => None,
+            Change::Promote(_) | Change::Replace { .. } => None,
         };
         let result = changed.map(|changed| Reply::Changed(Ok(changed)));
         self.reply(caller, result.ok_or(ReplicaError::OutcomeUnknown));

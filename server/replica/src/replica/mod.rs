@@ -17,7 +17,8 @@
 //! * [`reads`]: queries, answered once a quorum has confirmed that this node leads.
 //! * [`upgrade`]: which rules all members know, so that the log can follow them.
 //! * [`releases`]: the releases of late, so that a repeated one has its first reply.
-//! * [`membership`]: adds members as learners, promotes those that have caught up, and removes members.
+//! * [`membership`]: adds members as learners, and removes members.
+//! * [`admission`]: gives ids to new nodes, and lets learners vote, beside the others or in the place of one.
 //! * [`planning`]: plans are computed on a copy of the state, in the background.
 //! * [`leadership_transfer`]: planned transfers of leadership.
 //! * [`slow_disk`]: detects that the leader's own disk delays the cluster.
@@ -33,6 +34,7 @@
 //! **Invariant:** a leader replies to nothing before it has applied the first entry of its own term.
 
 mod access;
+mod admission;
 mod apply;
 mod apply_observer;
 mod arrivals;

@@ -10,8 +10,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    discovery::Admission,
+    entry::encode,
     fatal::DataDirError,
-    members::{Incarnation, NodeId},
+    members::{Incarnation, Members, NodeId},
 };
 
 use super::page_cache::sync_directory;
@@ -23,13 +25,18 @@ const IDENTITY: &str = "identity.toml";
 const LOCK: &str = "lock";
 /// An empty file that exists once the log has held something. If the log is empty beside it, the log was lost.
 const BEGUN: &str = "begun";
+/// [`Admission::founders`], for a node that crashes after it took its id and before its log began.
+const FOUNDERS: &str = "founders";
+
+/// The id in the identity of a directory whose node has none yet.
+pub const NO_ID: NodeId = 0;
 
 /// The cluster and the node that a directory belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's name.
     pub cluster: String,
-    /// The node.
+    /// The node, or [`NO_ID`].
     pub node: NodeId,
     /// The random number that this directory got when it was created.
     pub incarnation: Incarnation,
@@ -45,8 +52,14 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens the directory of `node` in `cluster`; creates it (0700) when there is none.
-    pub fn open(path: &Path, cluster: &str, node: NodeId) -> Result<DataDir, DataDirError> {
+    /// Opens the directory of `node` in `cluster`; creates it (0700) when there is none. Without `node`, it opens the directory of any
+    /// node, and a new one has no id until it is [admitted](DataDir::admit).
+    pub fn open(
+        path: &Path,
+        cluster: &str,
+        node: impl Into<Option<NodeId>>,
+    ) -> Result<DataDir, DataDirError> {
+        let node = node.into();
         match create_private_dir(path) {
             // A volume that was mounted for this process may belong to somebody else, who says who can enter it. Whether it can be
             // written shows with the first file.
@@ -57,18 +70,50 @@ impl DataDir {
         let identity_path = path.join(IDENTITY);
         let identity = match fs::read_to_string(&identity_path) {
             Ok(text) => IdentityFile::parse(&text, path, &identity_path)?,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => create_identity(path, cluster, node)?,
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                create_identity(path, cluster, node.unwrap_or(NO_ID))?
+            }
             Err(e) => return Err(io_error(&identity_path)(e)),
         };
         if identity.cluster != cluster {
             let (found, expected) = (identity.cluster, cluster.to_owned());
             return Err(DataDirError::ForeignCluster { path: path.into(), found, expected });
         }
-        if identity.node != node {
-            let found = identity.node;
-            return Err(DataDirError::ForeignNode { path: path.into(), found, expected: node });
+        let mut dir = DataDir { path: path.into(), identity, _lock: lock };
+        match (dir.identity.node, node) {
+            (NO_ID, Some(id)) => dir.admit(&Admission { id, founders: None })?,
+            (found, Some(expected)) if found != expected => {
+                return Err(DataDirError::ForeignNode { path: path.into(), found, expected });
+            }
+            _ => {}
         }
-        Ok(DataDir { path: path.into(), identity, _lock: lock })
+        Ok(dir)
+    }
+
+    /// Gives a directory without an id its id, durably. The id is written last, so a crash leaves both parts or no id.
+    pub fn admit(&mut self, admission: &Admission) -> Result<(), DataDirError> {
+        debug_assert_eq!(self.identity.node, NO_ID, "a directory has one id for ever");
+        let identity = Identity { node: admission.id, ..self.identity.clone() };
+        let files =
+            [(FOUNDERS, encode(&admission.founders)), (IDENTITY, IdentityFile::print(&identity).into())];
+        for (name, bytes) in files {
+            let path = self.path.join(name);
+            write_atomically(&path, &bytes).map_err(io_error(&path))?;
+        }
+        self.identity = identity;
+        Ok(())
+    }
+
+    /// The founders with which it was admitted, if any.
+    pub fn founders(&self) -> Result<Option<Members>, DataDirError> {
+        let path = self.path.join(FOUNDERS);
+        match fs::read(&path) {
+            Ok(bytes) => {
+                minicbor::decode(&bytes).map_err(|e| DataDirError::Damaged { path, reason: e.to_string() })
+            }
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(io_error(&path)(e)),
+        }
     }
 
     /// Creates a directory at `path` with the identity of `original`, to read a copy of its files. No node may run on it.
@@ -207,7 +252,7 @@ impl IdentityFile {
     fn print(identity: &Identity) -> String {
         let Identity { cluster, node, incarnation } = identity;
         format!(
-            "# Whose directory this is. Written once; do not edit, do not copy to another node.\n\
+            "# Whose directory this is. Do not edit, do not copy to another node.\n\
              format = {FORMAT}\ncluster = {}\nnode = {node}\nincarnation = \"{incarnation:016x}\"\n",
             toml::Value::String(cluster.clone()),
         )
@@ -227,6 +272,18 @@ mod tests {
         assert_eq!(created, found);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
         assert_eq!(fs::metadata(path.join(IDENTITY)).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn a_new_volume_gets_its_id_later_and_keeps_its_incarnation() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("lost+found")).unwrap();
+        let open = || DataDir::open(dir.path(), "c", None).unwrap();
+        let empty = open().identity().clone();
+        assert_eq!(empty.node, NO_ID);
+        open().admit(&Admission { id: 3, founders: Some(Members::default()) }).unwrap();
+        assert_eq!(*open().identity(), Identity { node: 3, ..empty });
+        assert_eq!(open().founders().unwrap(), Some(Members::default()));
     }
 
     #[test]

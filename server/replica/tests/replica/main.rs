@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends at its first surprise")]
 
+mod admission;
 mod cluster;
 mod coalescing;
 mod disk_space;

@@ -1,0 +1,185 @@
+//! A node without an id, from round to round.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tollgate_limiter::seeded_bug;
+
+use super::{Admission, Answer, Question, Waiting};
+use crate::members::{Member, Members};
+
+/// Nodes outside the list of peers that are asked because they have called.
+const CALLERS_MAX: usize = 16;
+
+/// The answers of one round by address, or why there was none.
+type Answers = BTreeMap<String, Result<Answer, String>>;
+
+/// A node without an id.
+#[derive(Clone, Debug)]
+pub struct Newcomer {
+    this: Member,
+    peers: Vec<String>,
+    callers: BTreeSet<String>,
+    leader: Option<String>,
+    only_joins: bool,
+    rounds_to_listen: u32,
+    /// The founders that the last round found, and the next one confirms.
+    counted: Option<Members>,
+    is_round_void: bool,
+}
+
+impl Newcomer {
+    /// The node `this`, with its addresses and incarnation, and the peer addresses of the founders. It founds nothing in the first
+    /// `rounds_to_listen` rounds: a cluster that has grown beyond the list can only be noticed when a member calls.
+    pub fn new(this: Member, peers: &[String], only_joins: bool, rounds_to_listen: u32) -> Newcomer {
+        let peers = BTreeSet::from_iter(peers.iter().cloned()).into_iter().collect();
+        let (callers, leader, counted, is_round_void) = (BTreeSet::new(), None, None, false);
+        Newcomer { this, peers, callers, leader, only_joins, rounds_to_listen, counted, is_round_void }
+    }
+
+    /// Answers another node.
+    pub fn answer(&mut self, question: &Question) -> Answer {
+        self.is_round_void |= *question == Question::Confirm;
+        Answer::Empty { node: self.this.clone(), peers: self.peers.clone(), only_joins: self.only_joins }
+    }
+
+    /// A node with an id, at this peer address, has called for a member that it expects here.
+    pub fn called_by(&mut self, address: &str) {
+        if self.callers.len() < CALLERS_MAX && !self.peers.iter().any(|peer| peer == address) {
+            self.callers.insert(address.to_owned());
+        }
+    }
+
+    /// Whether the next round may found the cluster, and so should begin at once.
+    pub fn is_confirming(&self) -> bool {
+        self.counted.is_some()
+    }
+
+    /// Begins a round: what to ask at which address.
+    pub fn begin_round(&mut self) -> BTreeMap<String, Question> {
+        self.is_round_void = false;
+        let question = if self.is_confirming() { Question::Confirm } else { Question::Probe };
+        let asked = self.peers.iter().chain(&self.callers).map(|address| (address.clone(), question.clone()));
+        let join = self.leader.clone().map(|leader| (leader, Question::Join(self.this.clone())));
+        asked.chain(join).filter(|(address, _)| *address != self.this.peer_address).collect()
+    }
+
+    /// Ends the round with a result for each address that was asked.
+    pub fn end_round(&mut self, mut answers: Answers) -> Result<Admission, Waiting> {
+        let counted = self.counted.take();
+        if self.is_round_void {
+            return Err(Waiting::Looking);
+        }
+        self.forget_strangers(&mut answers);
+        let knows_cluster = answers.values().any(|answer| matches!(answer, Ok(Answer::Cluster { .. })));
+        self.only_joins |= knows_cluster;
+        if self.only_joins {
+            return self.find_own_id(&answers).ok_or_else(|| self.follow_leader(&answers));
+        }
+        let listens = self.rounds_to_listen > 0;
+        self.rounds_to_listen = self.rounds_to_listen.saturating_sub(1);
+        let founders = self.count_founders(&answers)?;
+        if listens || !self.callers.is_empty() {
+            return Err(Waiting::Looking);
+        }
+        if counted.as_ref() != Some(&founders) {
+            self.counted = Some(founders);
+            return Err(Waiting::Looking);
+        }
+        self.only_joins = true;
+        Ok(Admission { id: 1, founders: Some(founders) })
+    }
+
+    /// A caller counts only if its cluster has a member at this address. Any other has followed an outdated DNS record.
+    fn forget_strangers(&mut self, answers: &mut Answers) {
+        self.callers.retain(|caller| {
+            let is_stranger = match answers.get(caller) {
+                Some(Ok(Answer::Cluster { members, .. })) => {
+                    members.at(&self.this.peer_address).next().is_none()
+                }
+                Some(Ok(Answer::Empty { .. })) => true,
+                Some(Err(_)) | None => false,
+            };
+            if is_stranger && self.leader.as_ref() != Some(caller) {
+                answers.remove(caller);
+            }
+            !is_stranger
+        });
+    }
+
+    fn find_own_id(&self, answers: &Answers) -> Option<Admission> {
+        answers.values().find_map(|answer| {
+            let Ok(Answer::Cluster { members, are_founders, .. }) = answer else { return None };
+            let own = match seeded_bug!("id-follows-the-address") {
+                true => members.at(&self.this.peer_address).next(),
+                false => members.with_incarnation(self.this.incarnation),
+            };
+            Some(Admission { id: own?.id, founders: are_founders.then(|| members.clone()) })
+        })
+    }
+
+    /// Notes whom the next round asks for an id. Returns what this node waits for.
+    fn follow_leader(&mut self, answers: &Answers) -> Waiting {
+        let mut members = answers.iter().filter_map(|(address, answer)| match answer {
+            Ok(Answer::Cluster { leader, .. }) => Some((address, leader)),
+            _ => None,
+        });
+        // The others may still name the member whose disk this node has lost.
+        let is_other = |leader: &String| *leader != self.this.peer_address;
+        let leader = members.clone().find_map(|(_, leader)| leader.clone().filter(is_other));
+        let asked = std::mem::replace(&mut self.leader, leader.clone());
+        match (leader, members.next()) {
+            (Some(leader), _) => match answers.get(&leader).filter(|_| asked.as_ref() == Some(&leader)) {
+                Some(Ok(Answer::Cluster { refusal: Some(reason), .. }) | Err(reason)) => {
+                    Waiting::NotAdmitted { leader, reason: reason.clone() }
+                }
+                _ => Waiting::ForId(leader),
+            },
+            (None, Some((member, _))) => Waiting::ForLeader(member.clone()),
+            (None, None) => {
+                let failed = |(address, answer): (_, &Result<_, _>)| {
+                    Some(format!("{address}: {}", answer.as_ref().err()?))
+                };
+                Waiting::ForMembers(answers.iter().filter_map(failed).collect())
+            }
+        }
+    }
+
+    /// The members of a new cluster, numbered in the order of the peers, if it is this node's turn to found it.
+    fn count_founders(&self, answers: &Answers) -> Result<Members, Waiting> {
+        let mut nodes = BTreeMap::from([(&self.this.peer_address, &self.this)]);
+        let mut missing = Vec::new();
+        for (address, answer) in answers {
+            match self.founder(address, answer) {
+                Ok(node) => _ = nodes.insert(address, node),
+                Err(reason) => missing.push(format!("{address}: {reason}")),
+            }
+        }
+        let is_enough = seeded_bug!("founding-by-a-quorum") && missing.len() < nodes.len();
+        if !missing.is_empty() && !is_enough {
+            return Err(Waiting::ForPeers(missing));
+        }
+        if let Some(first) = self.peers.first().filter(|first| **first != self.this.peer_address) {
+            return Err(Waiting::ForFounder(first.clone()));
+        }
+        let by_id = (1..).zip(nodes.into_values()).map(|(id, node)| (id, Member { id, ..node.clone() }));
+        Ok(Members { by_id: by_id.collect(), ..Members::default() })
+    }
+
+    /// The node that has answered at this address, or why it cannot be a founder.
+    fn founder<'a>(&self, address: &str, answer: &'a Result<Answer, String>) -> Result<&'a Member, String> {
+        match answer {
+            Err(reason) => Err(reason.clone()),
+            Ok(Answer::Cluster { .. } | Answer::Empty { only_joins: true, .. }) => {
+                Err("it has seen a cluster or has join = true, and only joins".to_owned())
+            }
+            Ok(Answer::Empty { node, .. }) if node.peer_address != address => Err(format!(
+                "the node there advertises {}; make its node.advertise and cluster.peers agree",
+                node.peer_address
+            )),
+            Ok(Answer::Empty { peers, .. }) if *peers != self.peers => {
+                Err(format!("it has other peers ({}); give all nodes the same list", peers.join(",")))
+            }
+            Ok(Answer::Empty { node, .. }) => Ok(node),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+use std::collections::BTreeMap;
+
+use super::*;
+
+type Answers = BTreeMap<String, Result<Answer, String>>;
+
+fn node(host: &str, incarnation: u64) -> Member {
+    Member {
+        id: 0,
+        peer_address: format!("{host}:1"),
+        client_address: format!("{host}:2"),
+        http_address: String::new(),
+        incarnation: Some(incarnation),
+        rules: None,
+    }
+}
+
+fn with_peers(host: &str, incarnation: u64, peers: &[&str]) -> Newcomer {
+    let peers: Vec<_> = peers.iter().map(|peer| format!("{peer}:1")).collect();
+    Newcomer::new(node(host, incarnation), &peers, false, 0)
+}
+
+fn newcomer(host: &str, incarnation: u64) -> Newcomer {
+    with_peers(host, incarnation, &["c", "a", "b"])
+}
+
+fn cluster(members: &Members, are_founders: bool) -> Answer {
+    Answer::Cluster { members: members.clone(), are_founders, leader: None, refusal: None }
+}
+
+/// The answers of a round in which these nodes run, and one with an id gives this answer.
+fn ask(asker: &mut Newcomer, empty: &mut [&mut Newcomer], member: Option<(&str, &Answer)>) -> Answers {
+    let answers = asker.begin_round().into_iter().map(|(address, question)| {
+        let is_there = |other: &&mut &mut Newcomer| {
+            matches!(Newcomer::clone(other).answer(&Question::Probe), Answer::Empty { node, .. } if node.peer_address == address)
+        };
+        let of_empty = empty.iter_mut().find(is_there).map(|other| other.answer(&question));
+        let of_member = member.filter(|(at, _)| *at == address).map(|(_, answer)| answer.clone());
+        (address, of_empty.or(of_member).ok_or_else(|| "down".to_owned()))
+    });
+    answers.collect()
+}
+
+/// Rounds until there is an id, but not many.
+fn rounds(
+    asker: &mut Newcomer,
+    empty: &mut [&mut Newcomer],
+    member: Option<(&str, &Answer)>,
+) -> Result<Admission, String> {
+    let mut result = Err(Waiting::Looking);
+    for _ in 0..5 {
+        let answers = ask(asker, empty, member);
+        result = asker.end_round(answers);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result.map_err(|waiting| waiting.to_string())
+}
+
+fn found(a: u64, b: &mut Newcomer, c: &mut Newcomer) -> Members {
+    rounds(&mut newcomer("a", a), &mut [b, c], None).unwrap().founders.unwrap()
+}
+
+#[test]
+fn the_first_peer_founds_and_the_others_find_their_ids() {
+    let (mut b, mut c) = (newcomer("b", 20), newcomer("c", 30));
+    let waiting = rounds(&mut b, &mut [&mut newcomer("a", 10), &mut c], None).unwrap_err();
+    assert!(waiting.contains("waits for a:1 to found"), "{waiting}");
+    let founders = found(10, &mut b, &mut c);
+    let admission = rounds(&mut b, &mut [], Some(("a:1", &cluster(&founders, true))));
+    assert_eq!(admission, Ok(Admission { id: 2, founders: Some(founders.clone()) }));
+    let late = rounds(&mut c, &mut [], Some(("b:1", &cluster(&founders, false))));
+    assert_eq!(late, Ok(Admission { id: 3, founders: None }));
+}
+
+#[test]
+fn a_quorum_founds_nothing() {
+    let waiting = rounds(&mut newcomer("a", 10), &mut [&mut newcomer("b", 20)], None).unwrap_err();
+    assert!(waiting.ends_with("it waits for c:1: down"), "{waiting}");
+}
+
+#[test]
+fn a_founder_that_was_wiped_takes_no_id_and_never_founds() {
+    let founders = found(10, &mut newcomer("b", 20), &mut newcomer("c", 30));
+    let mut wiped = newcomer("a", 11);
+    let waiting = rounds(&mut wiped, &mut [], Some(("c:1", &cluster(&founders, true)))).unwrap_err();
+    assert!(waiting.starts_with("c:1 knows the cluster, but no leader"), "{waiting}");
+    let waiting =
+        rounds(&mut wiped, &mut [&mut newcomer("b", 21), &mut newcomer("c", 31)], None).unwrap_err();
+    assert!(waiting.contains("only joins"), "{waiting}");
+}
+
+#[test]
+fn nodes_with_different_lists_found_nothing() {
+    let others = &mut [&mut newcomer("b", 20), &mut with_peers("c", 30, &["c", "d"])];
+    let waiting = rounds(&mut newcomer("a", 10), others, None).unwrap_err();
+    assert!(waiting.contains("c:1: it has other peers (c:1,d:1)"), "{waiting}");
+}
+
+#[test]
+fn a_name_that_leads_to_another_node_counts_for_nobody() {
+    let mut a = newcomer("a", 10);
+    let of_b = newcomer("b", 20).answer(&Question::Probe);
+    let answers = a.begin_round().into_keys().map(|address| (address, Ok(of_b.clone()))).collect();
+    let waiting = a.end_round(answers).unwrap_err().to_string();
+    assert!(waiting.contains("c:1: the node there advertises b:1"), "{waiting}");
+}
+
+#[test]
+fn a_node_outside_the_list_founds_nothing() {
+    let mut first = with_peers("b", 20, &["b"]);
+    assert!(rounds(&mut with_peers("a", 10, &["b"]), &mut [&mut first], None).is_err());
+    assert_eq!(rounds(&mut first, &mut [], None).unwrap().founders.unwrap().by_id.len(), 1);
+}
+
+#[test]
+fn both_rounds_must_find_the_same_disks() {
+    let (mut a, mut b) = (newcomer("a", 10), newcomer("b", 20));
+    for incarnation in 30..35 {
+        let answers = ask(&mut a, &mut [&mut b, &mut newcomer("c", incarnation)], None);
+        assert_eq!(a.end_round(answers), Err(Waiting::Looking));
+    }
+}
+
+#[test]
+fn a_late_answer_of_a_wiped_founder_gives_no_id() {
+    let (mut b, mut c) = (newcomer("b", 20), newcomer("c", 30));
+    let lost = found(10, &mut b, &mut c);
+    let late = ask(&mut b, &mut [], Some(("a:1", &cluster(&lost, true))));
+    found(11, &mut b, &mut c);
+    assert_eq!(b.end_round(late), Err(Waiting::Looking));
+}
+
+#[test]
+fn a_call_of_a_member_outside_the_list_prevents_founding() {
+    let called = |hosts: [&str; 2]| {
+        let by_id = (1..).zip(hosts).map(|(id, host)| (id, Member { id, ..node(host, id) })).collect();
+        let answer = cluster(&Members { by_id, ..Members::default() }, false);
+        let mut alone = with_peers("a", 10, &["a"]);
+        alone.called_by("b:1");
+        rounds(&mut alone, &mut [], Some(("b:1", &answer)))
+    };
+    assert!(called(["a", "b"]).unwrap_err().starts_with("b:1 knows the cluster"));
+    assert!(called(["x", "b"]).is_ok(), "that cluster has no member here");
+}

@@ -1,0 +1,83 @@
+//! The leader gives ids to new nodes, and lets learners vote once they have caught up.
+//!
+//! A node that has lost its disk returns at its old address without an id. It becomes a learner with a new id, and one joint change then
+//! swaps it for the voter at that address. The shared address is all that records the intent, so the next leader carries on.
+//!
+//! **Invariant:** no member is removed here unless the same change adds one at its address, and no timeout alone removes one.
+//! **Invariant:** an id is chosen from the applied state while no other change is open, and a node uses it only after it was applied. So
+//! no two data directories ever use the same id, whoever leads.
+
+use tollgate_limiter::{LogVersion, seeded_bug};
+
+use super::{
+    super::{
+        call::{MemberChange, MemberRefusal, Reply},
+        entry::Change,
+        members::{Member, NodeId},
+    },
+    Replica,
+};
+
+/// A learner that lacks no more entries than this is promoted: it can acknowledge the next ones as a voter.
+const PROMOTION_LAG_MAX: u64 = 100;
+
+impl<C> Replica<C> {
+    /// Adds a node without an id as a learner. A data directory that asks again keeps the id that it was given.
+    pub(super) fn admit(&mut self, newcomer: Member, caller: C) {
+        let members = self.machine.members();
+        let known = members.with_incarnation(newcomer.incarnation);
+        if let Some(view) = known.and_then(|known| self.member_view(known.id)) {
+            return self.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Added(view)))));
+        }
+        let is_in_the_way =
+            |other: &&Member| match other.peer_address.eq_ignore_ascii_case(&newcomer.peer_address) {
+                true => !self.is_silent(other.id),
+                false => other.client_address == newcomer.client_address,
+            };
+        match members.by_id.values().find(is_in_the_way).map(|other| other.id) {
+            Some(other) => self.reply(caller, Ok(Reply::Changed(Err(MemberRefusal::Exists(other))))),
+            None => {
+                let id = members.unused_id();
+                self.propose_change(Change::Add(Member { id, ..newcomer }), Some(caller));
+            }
+        }
+    }
+
+    /// Lets a learner vote that has caught up; one at a time.
+    pub(super) fn promote_learners(&mut self) {
+        if self.can_change()
+            && let Some(change) = self.machine.learners().iter().find_map(|id| self.promotion(*id))
+        {
+            self.propose_change(change, None);
+        }
+    }
+
+    /// The change that makes this learner a voter, if its time has come.
+    fn promotion(&self, new: NodeId) -> Option<Change> {
+        let members = self.machine.members();
+        let learner = members.by_id.get(&new).filter(|_| self.has_caught_up(new))?;
+        let is_replaced = |other: &&Member| {
+            self.machine.voters().contains(&other.id)
+                && self.machine.rules() >= LogVersion::NODES_NUMBER_THEMSELVES
+        };
+        match members.at(&learner.peer_address).find(is_replaced) {
+            Some(old) => self.is_silent(old.id).then_some(Change::Replace { old: old.id, new }),
+            None => Some(Change::Promote(new)),
+        }
+    }
+
+    /// Only what a learner has acknowledged to this leader counts: one that nobody has ever reached lacks little, too, while the log is
+    /// short.
+    fn has_caught_up(&self, id: NodeId) -> bool {
+        let last = self.node.raft.raft_log.last_index();
+        let is_heard = |matched| matched > 0 && !self.is_silent(id);
+        self.node.raft.prs().get(id).is_some_and(|progress| {
+            (is_heard(progress.matched) || seeded_bug!("unheard-learner-votes"))
+                && progress.matched + PROMOTION_LAG_MAX >= last
+        })
+    }
+
+    fn is_silent(&self, id: NodeId) -> bool {
+        id != self.config.id && self.recent_peer(id).is_none()
+    }
+}

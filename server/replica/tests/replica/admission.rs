@@ -1,0 +1,123 @@
+//! Nodes without an id: the leader numbers them, and swaps them for the silent member at their address.
+
+use tollgate_limiter::LogVersion;
+use tollgate_replica::{
+    call::{Call, MemberChange, MemberRefusal, ReplicaError, Reply},
+    members::{Member, NodeId},
+};
+
+use crate::{
+    cluster::{Cluster, member},
+    with_seeds,
+    words::*,
+};
+
+/// The call for a new disk at the addresses of `place`. Its incarnation is the one that the harness gives to node `id`.
+fn admit(place: NodeId, id: NodeId) -> Call {
+    Call::Admit(Member {
+        id: 0,
+        incarnation: Some(1_000 + id),
+        rules: Some(LogVersion::LATEST),
+        ..member(place)
+    })
+}
+
+fn admitted(reply: Reply) -> NodeId {
+    let Reply::Changed(Ok(MemberChange::Added(added))) = reply else { panic!("{reply:?}") };
+    added.member.id
+}
+
+/// Three nodes that follow the latest rules, and the one of them that has been dead for a while.
+fn with_one_dead(seed: u64) -> (Cluster, NodeId) {
+    let mut cluster = Cluster::found(seed, 3);
+    cluster.ask(create(10));
+    cluster.run(1_000);
+    let dead = cluster.follower();
+    cluster.crash(dead, 0);
+    cluster.run(1_000);
+    (cluster, dead)
+}
+
+fn members(cluster: &mut Cluster) -> Vec<NodeId> {
+    let leader = cluster.elect();
+    cluster.replica(leader).machine().members().by_id.keys().copied().collect()
+}
+
+fn await_swap(cluster: &mut Cluster, dead: NodeId, new: NodeId) {
+    cluster.run_until("the swap", |cluster| cluster.replica(new).machine().members().removed.contains(&dead));
+    let expected: Vec<_> = (1..=3).filter(|id| *id != dead).chain([new]).collect();
+    assert_eq!(cluster.replica(new).machine().voters(), expected);
+    assert_eq!(members(cluster), expected);
+    granted(&cluster.ask(acquire("")));
+}
+
+#[test]
+fn nothing_is_removed_until_the_replacement_has_caught_up() {
+    with_seeds(|seed| {
+        let (mut cluster, dead) = with_one_dead(seed);
+        assert_eq!(admitted(cluster.ask(admit(dead, 4))), 4);
+        assert_eq!(admitted(cluster.ask(admit(dead, 4))), 4, "the same disk keeps its id");
+        cluster.run(10_000);
+        assert_eq!(members(&mut cluster), [1, 2, 3, 4], "seed {seed}");
+        cluster.start_joiner(4);
+        await_swap(&mut cluster, dead, 4);
+    });
+}
+
+#[test]
+fn a_learner_that_was_wiped_gives_way_to_the_next_disk_under_the_next_leader() {
+    with_seeds(|seed| {
+        let (mut cluster, dead) = with_one_dead(seed);
+        assert_eq!(admitted(cluster.ask(admit(dead, 4))), 4);
+        cluster.ask(Call::TransferLeadership(0));
+        assert_eq!(admitted(cluster.ask(admit(dead, 5))), 5, "seed {seed}");
+        assert_eq!(members(&mut cluster), [1, 2, 3, 5], "seed {seed}");
+        cluster.start_joiner(5);
+        await_swap(&mut cluster, dead, 5);
+    });
+}
+
+#[test]
+fn the_swap_survives_a_crash_of_the_leader_in_the_joint_configuration() {
+    with_seeds(|seed| {
+        let (mut cluster, dead) = with_one_dead(seed);
+        cluster.ask(admit(dead, 4));
+        cluster.start_joiner(4);
+        let leader = cluster.elect();
+        cluster.run_until("the joint configuration", |cluster| cluster.replica(leader).machine().is_joint());
+        cluster.crash(leader, 0);
+        cluster.run(2_000);
+        cluster.restart(leader);
+        await_swap(&mut cluster, dead, 4);
+    });
+}
+
+#[test]
+fn a_member_that_is_alive_is_not_replaced() {
+    with_seeds(|seed| {
+        let (mut cluster, dead) = with_one_dead(seed);
+        for alive in (1..=3).filter(|id| *id != dead) {
+            assert_eq!(cluster.ask(admit(alive, 4)), Reply::Changed(Err(MemberRefusal::Exists(alive))));
+        }
+        cluster.ask(admit(dead, 4));
+        cluster.restart(dead);
+        cluster.run(1_000);
+        cluster.start_joiner(4);
+        cluster.run(5_000);
+        let leader = cluster.elect();
+        assert_eq!(cluster.replica(leader).machine().voters(), [1, 2, 3], "seed {seed}");
+    });
+}
+
+#[test]
+fn nobody_is_admitted_while_a_member_has_an_older_version() {
+    let mut cluster = Cluster::found(1, 3);
+    cluster.install(3, LogVersion(2));
+    cluster.ask(create(10));
+    let leader = cluster.elect();
+    let number = cluster.call(leader, admit(4, 4));
+    cluster.run_until("a reply", |cluster| cluster.reply(number).is_some());
+    let refusal =
+        ReplicaError::NotAllUpgraded { needed: LogVersion::NODES_NUMBER_THEMSELVES, behind: vec![3] };
+    assert_eq!(cluster.reply(number), Some(&Err(refusal)));
+}

@@ -1,0 +1,68 @@
+//! Checks the settings by which a node without an id finds its cluster.
+
+use std::net::Ipv6Addr;
+
+use super::{Settings, check::Faults};
+use crate::address;
+
+/// Every founder votes, and a write waits for a majority of the voters.
+const PEERS_MAX: usize = 15;
+
+/// The peer addresses of the founders, in lower case. Empty ones are left out: so variables are cleared.
+pub(super) fn peers(settings: &Settings, faults: &mut Faults) -> Vec<String> {
+    let peers = settings.peers.iter().map(|peer| peer.trim().to_lowercase());
+    let peers: Vec<String> = peers.filter(|peer| !peer.is_empty()).collect();
+    for (index, peer) in peers.iter().enumerate() {
+        if let Err(problem) = address::check(peer) {
+            faults.add("cluster.peers", format_args!("`{peer}` {problem}"));
+        } else if peers[..index].contains(peer) {
+            faults.add("cluster.peers", format_args!("lists {peer} twice"));
+        }
+    }
+    if peers.len() > PEERS_MAX {
+        faults
+            .add("cluster.peers", format_args!("must be at most {PEERS_MAX} addresses, not {}", peers.len()));
+    }
+    for (key, is_set) in
+        [("node.id", settings.node_id.is_some()), ("cluster.members", !settings.members.is_empty())]
+    {
+        if is_set && !peers.is_empty() {
+            faults.add(
+                key,
+                "must be absent with cluster.peers: the cluster gives the ids, and data_dir keeps them",
+            );
+        }
+    }
+    if let Some(remote) = peers.iter().find(|peer| !address::is_loopback(peer)) {
+        require_listen(settings, remote, faults);
+    }
+    peers
+}
+
+/// The host by which others reach this node, as it stands before a port.
+pub(super) fn advertise(settings: &Settings, faults: &mut Faults) -> Option<String> {
+    let host = settings.advertise.as_deref().map(str::trim).filter(|host| !host.is_empty())?;
+    let host = host.parse::<Ipv6Addr>().map_or_else(|_| host.to_lowercase(), |ip| format!("[{ip}]"));
+    let address = format!("{host}:65535");
+    if address::check(&address).is_err() {
+        let problem = "must be the DNS name or IP address by which others reach this node, without a port";
+        faults.add("node.advertise", format_args!("{problem}, not `{host}`"));
+    } else if !address::is_loopback(&address)
+        && settings.peers.iter().all(|peer| address::is_loopback(peer.trim()))
+    {
+        require_listen(settings, &host, faults);
+    }
+    Some(host)
+}
+
+/// By default a node listens on loopback alone, where other machines would try to connect in vain.
+fn require_listen(settings: &Settings, remote: &str, faults: &mut Faults) {
+    for (key, listen) in [("listen.peer", settings.listen_peer), ("listen.client", settings.listen_client)] {
+        if listen.is_none() {
+            faults.add(
+                key,
+                format_args!("is required (such as 0.0.0.0 and a port): {remote} is not on loopback"),
+            );
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The time before a node has an id: it runs the rounds of a [`Newcomer`], answers other nodes, and tells probes what it waits for.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{http::StatusCode, routing::get};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::{sync::watch, time::sleep};
+use tollgate_proto::peer::v1::peer_service_server::PeerServiceServer;
+use tollgate_replica::{
+    discovery::{Admission, Newcomer, Waiting},
+    members::Member,
+};
+use tonic::service::Routes;
+use tracing::{info, warn};
+
+use super::{
+    ServerError,
+    port::{Port, PortsTls},
+};
+use crate::{
+    address,
+    config::Config,
+    metrics::Metrics,
+    ports::{PEERS, Ports, WATCHERS},
+    threads::Threads,
+    transport::{dial::Dialer, newcomer::NewcomerService},
+};
+
+/// The pause between two rounds.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Rounds before a node founds a cluster. In this time, the members of a running cluster try each address of theirs at least twice.
+const ROUNDS_TO_LISTEN: u32 = 10;
+
+/// A node that waits says why again after this many rounds.
+const ROUNDS_TO_REPEAT: u64 = 120;
+
+/// How long the open calls of the waiting node may take to end.
+const CLOSE_MAX: Duration = Duration::from_millis(250);
+
+/// Waits until this node has founded or joined a cluster. Meanwhile the client port is closed, so that clients try another node at once.
+pub(super) async fn wait_for_id(
+    config: &Config,
+    this: Member,
+    ports: Ports,
+    tls: &PortsTls,
+    metrics: &Metrics,
+) -> Result<(Admission, Ports), ServerError> {
+    let client_address = ports.addresses()?.client;
+    let Ports { client, peer, http } = ports;
+    drop(client);
+    info!(advertised = this.peer_address, peers = config.peers.join(","), "the data directory is empty");
+    let is_alone = config.peers.is_empty() && address::is_loopback(&this.peer_address);
+    let peers = if config.peers.is_empty() { vec![this.peer_address.clone()] } else { config.peers.clone() };
+    let newcomer = Newcomer::new(this, &peers, config.join, if is_alone { 0 } else { ROUNDS_TO_LISTEN });
+    let newcomer = Arc::new(Mutex::new(newcomer));
+    let (waiting, reason) = watch::channel(Waiting::Looking);
+
+    let service = NewcomerService { cluster: config.cluster.clone(), newcomer: newcomer.clone() };
+    let (service, threads) = (Routes::new(PeerServiceServer::new(service)), Threads::current());
+    let peer_port = Port::serve(PEERS, peer.try_clone()?, tls.peer.clone(), service, &threads, metrics);
+    let http_port =
+        Port::serve(WATCHERS, http.try_clone()?, tls.http.clone(), probes(reason), &threads, metrics);
+    let dialer = Dialer {
+        cluster: config.cluster.clone(),
+        tls: tls.peer.clone(),
+        election_timeout: config.election_timeout.0,
+    };
+    let admission = run_rounds(&newcomer, &dialer, &waiting).await;
+    tokio::join!(peer_port.close(CLOSE_MAX), http_port.close(CLOSE_MAX));
+    match &admission.founders {
+        Some(founders) => {
+            info!(node = admission.id, founders = founders.by_id.len(), "this node founds the cluster")
+        }
+        None => info!(node = admission.id, "this node joins the cluster"),
+    }
+    Ok((admission, Ports { client: Ports::bind_client(client_address)?, peer, http }))
+}
+
+async fn run_rounds(
+    newcomer: &Mutex<Newcomer>,
+    dialer: &Dialer,
+    waiting: &watch::Sender<Waiting>,
+) -> Admission {
+    let mut rounds = 0_u64;
+    loop {
+        let questions = newcomer.lock().begin_round();
+        let asked = questions.into_iter().map(|(address, question)| async move {
+            let answer = dialer.ask(&address, &question).await;
+            (address, answer)
+        });
+        let answers = join_all(asked).await.into_iter().collect();
+        let ended = newcomer.lock().end_round(answers);
+        let reason = match ended {
+            Ok(admission) => return admission,
+            Err(reason) => reason,
+        };
+        rounds += 1;
+        if rounds.is_multiple_of(ROUNDS_TO_REPEAT) {
+            warn!("{reason}");
+        } else if *waiting.borrow() != reason {
+            info!("{reason}");
+        }
+        waiting.send_replace(reason);
+        if !newcomer.lock().is_confirming() {
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// The HTTP port: the node is alive, and everything else gets the reason why it is not ready.
+fn probes(reason: watch::Receiver<Waiting>) -> Routes {
+    let not_ready = move || {
+        let reason = format!("{}\n", *reason.borrow());
+        async move { (StatusCode::SERVICE_UNAVAILABLE, reason) }
+    };
+    Routes::from(axum::Router::new().route("/livez", get(async || "alive\n")).fallback(not_ready))
+}

@@ -1,0 +1,107 @@
+//! Compares the configuration with the members that the cluster has recorded, once after the start.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tollgate_replica::{
+    call::{Call, Query, Reply},
+    discovery::{Answer, Question},
+    handle::ReplicaHandle,
+    members::{Member, Members},
+};
+use tracing::{error, info, warn};
+
+use crate::{
+    address,
+    config::{self, Config},
+    transport::dial::Dialer,
+};
+
+/// The pause between two tries to record new addresses.
+const MOVE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs as soon as this node is known to be a member. `this` has the addresses that it advertises.
+pub(super) async fn reconcile(config: Config, this: Member, replica: ReplicaHandle, dialer: Dialer) {
+    let mut status = replica.status();
+    let has_fixed_id = config.id.is_some();
+    // Without a leader, the node may not have replayed its log yet.
+    let known = status.wait_for(|status| {
+        status.members.by_id.contains_key(&this.id) && (has_fixed_id || status.leader.is_some())
+    });
+    if known.await.is_err() {
+        return;
+    }
+    if !has_fixed_id {
+        follow_addresses(&this, &replica).await;
+    }
+    let members = status.borrow().members.clone();
+    for difference in config::differences(&config, this.id, &members) {
+        warn!("{difference}");
+    }
+    if !has_fixed_id && config.peers.is_empty() {
+        advise_on_peers(&config, &this, &members);
+    }
+    for peer in config.peers.iter().filter(|peer| members.at(peer).next().is_none()) {
+        if dialer
+            .ask(peer, &Question::Probe)
+            .await
+            .is_ok_and(|answer| is_of_another_cluster(&answer, &members))
+        {
+            error!(
+                "{peer} is in cluster.peers, but has founded a cluster of its own, and both grant permits: keep one of the two, \
+                 and restart the nodes of the other with an empty data_dir"
+            );
+        }
+    }
+}
+
+fn advise_on_peers(config: &Config, this: &Member, members: &Members) {
+    let Member { peer_address, client_address, .. } = this;
+    let data_dir = config.data_dir.display();
+    if members.by_id.len() > 1 {
+        warn!(
+            "set cluster.peers to all members: without it, this node may found a second cluster if it loses its disk"
+        );
+    } else if address::is_loopback(peer_address) {
+        info!(
+            "this is one node on loopback: it serves this machine at {client_address}, and keeps its data in {data_dir}. To grow, \
+             start two more with --peers {peer_address}; for other machines, first restart it with --advertise and --listen-*"
+        );
+    } else {
+        info!(
+            "this is one node, with its data in {data_dir}. To grow, start two more with --peers {peer_address}"
+        );
+    }
+}
+
+/// Nodes that were each started without peers are separate clusters, whatever peers they are given later.
+fn is_of_another_cluster(answer: &Answer, ours: &Members) -> bool {
+    let Answer::Cluster { members, leader: Some(_), .. } = answer else { return false };
+    members.by_id.values().all(|member| ours.with_incarnation(member.incarnation).is_none())
+}
+
+/// The only voter records its new addresses itself, so that it can grow onto other machines. Any other node must be moved by an operator.
+async fn follow_addresses(this: &Member, replica: &ReplicaHandle) {
+    let addresses = |member: &Member| {
+        [&member.peer_address, &member.client_address, &member.http_address].map(String::clone)
+    };
+    while let Ok(Reply::Cluster(view)) = replica.call(Call::Query(Query::ClusterHere)).await {
+        let recorded = view.members.iter().find(|view| view.member.id == this.id);
+        let Some(recorded) = recorded.filter(|view| addresses(&view.member) != addresses(this)) else {
+            return;
+        };
+        if view.members.iter().any(|view| view.voter && view.member.id != this.id) {
+            return warn!(
+                "this node advertises {:?}, but the cluster has it at {:?}: `tollgate cluster update` changes addresses",
+                addresses(this),
+                addresses(&recorded.member),
+            );
+        }
+        match replica.call(Call::MoveMember(this.clone())).await {
+            Ok(Reply::Changed(Ok(_))) => {
+                return info!(peer = this.peer_address, "the node has new addresses");
+            }
+            _ => sleep(MOVE_PAUSE).await,
+        }
+    }
+}

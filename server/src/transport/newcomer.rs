@@ -1,0 +1,71 @@
+//! `PeerService` of a node that has no id yet: it answers questions, and takes no part in Raft.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio_stream::Empty;
+use tollgate_proto::peer::v1::{
+    DiscoverRequest, DiscoverResponse, ForwardBatch, ForwardReply, PeerAck, PeerBatch, SnapshotChunk,
+    SnapshotReceipt, peer_service_server::PeerService,
+};
+use tollgate_replica::discovery::Newcomer;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{discover, handshake::Introduction};
+use crate::address;
+
+/// Serves the other nodes.
+pub struct NewcomerService {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node, which also runs its own rounds.
+    pub newcomer: Arc<Mutex<Newcomer>>,
+}
+
+impl NewcomerService {
+    /// Refuses a member that has called for another one. Its call shows that there is a cluster.
+    fn refuse<T>(&self, request: &Request<T>) -> Status {
+        if let Ok(caller) = Introduction::read(request.metadata())
+            && caller.cluster == self.cluster
+            && address::check(&caller.address).is_ok()
+        {
+            self.newcomer.lock().called_by(&caller.address);
+        }
+        Status::unavailable("the node there has an empty disk, and no id yet")
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for NewcomerService {
+    type ConverseStream = Empty<Result<PeerAck, Status>>;
+    type ForwardStream = Empty<Result<ForwardReply, Status>>;
+
+    async fn converse(
+        &self,
+        request: Request<Streaming<PeerBatch>>,
+    ) -> Result<Response<Self::ConverseStream>, Status> {
+        Err(self.refuse(&request))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<ForwardBatch>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        Err(self.refuse(&request))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<SnapshotChunk>>,
+    ) -> Result<Response<SnapshotReceipt>, Status> {
+        Err(self.refuse(&request))
+    }
+
+    async fn discover(
+        &self,
+        request: Request<DiscoverRequest>,
+    ) -> Result<Response<DiscoverResponse>, Status> {
+        let question = discover::question(request.get_ref(), &self.cluster)?;
+        Ok(discover::response(&self.newcomer.lock().answer(&question)))
+    }
+}

@@ -1,0 +1,211 @@
+//! Nodes without ids: they found a cluster, join it, and replace those that have lost their disks.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{Read, Write},
+    net::TcpStream,
+    process::Child,
+};
+
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use tempfile::TempDir;
+
+use crate::cluster::{CommandOutput, answer, eventually, free_base_port, tollgate};
+
+const SLOT: &str = r#"
+[[resource]]
+name = "slot"
+[[resource.limit]]
+name = "concurrent"
+kind = "concurrency"
+slots = 1
+lease_default = "5m"
+lease_max = "5m"
+"#;
+
+/// Machines 0 to 2, each with a home directory of its own. Their processes end with this value.
+struct Machines {
+    directory: TempDir,
+    base_port: u16,
+    running: BTreeMap<u16, Child>,
+}
+
+impl Machines {
+    fn new() -> Machines {
+        Machines { directory: TempDir::new().unwrap(), base_port: free_base_port(), running: BTreeMap::new() }
+    }
+
+    /// Port 0 is for clients, 1 for peers, 2 for probes.
+    fn address(&self, machine: u16, port: u16) -> String {
+        format!("127.0.0.1:{}", self.base_port + 10 * machine + port)
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.path().join(name).to_str().unwrap().to_owned()
+    }
+
+    fn start(&mut self, machine: u16, args: &[&str]) {
+        let [client, peer, http] = [0, 1, 2].map(|port| self.address(machine, port));
+        let mut node = tollgate();
+        node.args(["server", "--listen-client", &client, "--listen-peer", &peer, "--listen-http", &http])
+            .args(args);
+        node.env_remove("XDG_DATA_HOME").env("HOME", self.path(&format!("home-{machine}")));
+        node.stderr(File::create(self.path(&format!("{machine}.log"))).unwrap());
+        self.running.insert(machine, node.spawn().unwrap());
+    }
+
+    fn crash(&mut self, machine: u16) {
+        let mut node = self.running.remove(&machine).unwrap();
+        node.kill().unwrap();
+        node.wait().unwrap();
+    }
+
+    fn wipe(&mut self, machine: u16) {
+        self.crash(machine);
+        fs::remove_dir_all(self.path(&format!("home-{machine}"))).unwrap();
+    }
+
+    fn log(&self, machine: u16) -> String {
+        fs::read_to_string(self.path(&format!("{machine}.log"))).unwrap()
+    }
+
+    fn wait_for_probe(&self, machine: u16, path: &str, status: u16, text: &str) {
+        eventually(&format!("{path} of machine {machine} says {status} {text}"), || {
+            let Ok(mut connection) = TcpStream::connect(self.address(machine, 2)) else { return false };
+            let mut response = String::new();
+            write!(connection, "GET {path} HTTP/1.1\r\nHost: tollgate\r\nConnection: close\r\n\r\n").is_ok()
+                && connection.read_to_string(&mut response).is_ok()
+                && response.starts_with(&format!("HTTP/1.1 {status}"))
+                && response.contains(text)
+        });
+    }
+
+    fn ask(&self, args: &[&str]) -> CommandOutput {
+        let nodes: Vec<_> = self.running.keys().map(|machine| self.address(*machine, 0)).collect();
+        let mut command = tollgate();
+        command.args(args).args(["--timeout", "30s", "--nodes", &nodes.join(",")]);
+        answer(command)
+    }
+
+    /// Waits until these are the members, all of them vote, and all machines are ready.
+    fn wait_for_voters(&self, ids: &[u64]) {
+        self.running.keys().for_each(|machine| self.wait_for_probe(*machine, "/readyz", 200, "ready"));
+        eventually(&format!("the voters are {ids:?}"), || {
+            let status = self.ask(&["cluster", "status", "--output", "json"]).json();
+            let members = status["members"].as_array().unwrap().iter();
+            members
+                .map(|member| member["id"].as_u64().filter(|_| member["role"] == "voter"))
+                .eq(ids.iter().copied().map(Some))
+        });
+    }
+
+    fn take_slot(&self) {
+        fs::write(self.path("slot.toml"), SLOT).unwrap();
+        self.ask(&["resource", "apply", "-f", &self.path("slot.toml")]).expect(0, "");
+        self.ask(&["acquire", "slot"]).expect(0, "");
+    }
+
+    fn expect_slot_is_held(&self) {
+        self.ask(&["acquire", "slot"]).expect(3, "concurrent");
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        for machine in self.running.keys().copied().collect::<Vec<_>>() {
+            self.crash(machine);
+            // Shown only if the test fails.
+            println!("machine {machine}:\n{}", self.log(machine));
+        }
+    }
+}
+
+#[test]
+fn one_node_grows_to_three_and_is_replaced_without_losing_data() {
+    let mut machines = Machines::new();
+    machines.start(0, &[]);
+    machines.wait_for_voters(&[1]);
+    eventually("it says what it is", || machines.log(0).contains("one node on loopback"));
+    assert!(machines.log(0).contains("home-0/.local/share/tollgate"));
+    machines.take_slot();
+
+    machines.crash(0);
+    machines.start(0, &["--advertise", "localhost"]);
+    let first = machines.address(0, 1).replace("127.0.0.1", "localhost");
+    eventually("it has its new address", || machines.log(0).contains("the node has new addresses"));
+    machines.start(1, &["--peers", &first]);
+    machines.start(2, &["--peers", &first]);
+    machines.wait_for_voters(&[1, 2, 3]);
+
+    // The list names this node alone, so only the calls of the others keep it from founding a second cluster.
+    machines.wipe(0);
+    machines.start(0, &["--peers", &first]);
+    machines.wait_for_voters(&[2, 3, 4]);
+    machines.expect_slot_is_held();
+}
+
+#[test]
+fn nodes_that_have_founded_apart_say_so() {
+    let mut machines = Machines::new();
+    for machine in [0, 1] {
+        machines.start(machine, &[]);
+        machines.wait_for_probe(machine, "/readyz", 200, "ready");
+    }
+    machines.crash(1);
+    let peers = [0, 1].map(|machine| machines.address(machine, 1)).join(",");
+    machines.start(1, &["--peers", &peers]);
+    eventually("it finds the other cluster", || machines.log(1).contains("has founded a cluster of its own"));
+}
+
+#[test]
+fn three_peers_found_over_tls_and_heal_but_never_found_twice() {
+    let mut machines = Machines::new();
+    for certificate in [&["authority"][..], &["node", "1", "--host", "*.tollgate.tollgate"]] {
+        let mut command = tollgate();
+        command.arg("cert").args(certificate).args(["--dir", &machines.path("")]);
+        answer(command).expect(0, "wrote");
+    }
+    let [certificate, key, authorities] =
+        ["node-1.pem", "node-1.key", "ca.pem"].map(|file| machines.path(file));
+    let tls = format!("certificate={certificate},key={key},authorities={authorities}");
+    let peers = [0, 1, 2].map(|machine| machines.address(machine, 1));
+    let args = ["--peers", &peers.join(","), "--tls-peer", &tls];
+
+    machines.start(0, &args);
+    machines.start(1, &args);
+    machines.wait_for_probe(0, "/readyz", 503, &format!("it waits for {}", peers[2]));
+    machines.wait_for_probe(0, "/livez", 200, "alive");
+    assert!(machines.log(0).contains(&format!("it waits for {}", peers[2])));
+    machines.start(2, &args);
+    machines.wait_for_voters(&[1, 2, 3]);
+    machines.take_slot();
+
+    machines.wipe(1);
+    machines.start(1, &args);
+    machines.wait_for_voters(&[1, 3, 4]);
+    machines.expect_slot_is_held();
+
+    machines.wipe(0);
+    machines.wipe(1);
+    machines.start(0, &args);
+    machines.start(1, &args);
+    for machine in [0, 1] {
+        machines.wait_for_probe(
+            machine,
+            "/readyz",
+            503,
+            &format!("{} knows the cluster, but no leader", peers[2]),
+        );
+    }
+    machines.wipe(2);
+    machines.start(2, &args);
+    machines.wait_for_probe(0, "/readyz", 503, "only joins");
+
+    let waiting = machines.running.get_mut(&0).unwrap();
+    kill(Pid::from_raw(waiting.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
+    assert_eq!(waiting.wait().unwrap().code(), Some(0));
+}
