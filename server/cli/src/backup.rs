@@ -12,8 +12,14 @@ use std::{
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tollgate_client::{Error, v1::ExportBackupRequest};
-use tollgate_limiter::backup::{self, Head};
+use tollgate_client::{
+    Client, Error,
+    v1::{ExportBackupRequest, GetClusterResponse},
+};
+use tollgate_limiter::{
+    LogVersion,
+    backup::{self, Head},
+};
 
 use super::{Code, Failure, Remote, table::thousands};
 
@@ -21,7 +27,8 @@ use super::{Code, Failure, Remote, table::thousands};
 #[derive(Debug, clap::Args)]
 #[group(id = "backup")]
 pub struct Args {
-    /// The file to write or replace. Only you can read it. `-` writes to standard output.
+    /// The file to write or replace. Only you can read it. `-` writes to standard output. The whole backup must arrive within
+    /// --timeout.
     file: PathBuf,
 
     /// Export what the node that responds has, even if it has lost its quorum. The backup may lack the last changes.
@@ -52,9 +59,7 @@ pub async fn run<E: Display>(
     let file = match &data_dir {
         Some(data_dir) => of_data_dir(data_dir, &directory.map_or_else(env::temp_dir, Path::to_owned))
             .map_err(|error| Failure::new(error.to_string()))?,
-        None => {
-            remote.client()?.cluster().back_up(ExportBackupRequest { no_quorum }).await.map_err(advise)?
-        }
+        None => export(&remote.client()?, no_quorum).await?,
     };
     let head = backup::check(&file).map_err(|unusable| Failure::new(format!("the backup {unusable}")))?;
     let may_be_stale = no_quorum || data_dir.is_some();
@@ -100,17 +105,27 @@ fn persist(mut temporary: NamedTempFile, bytes: &[u8], path: &Path, directory: &
     File::open(directory)?.sync_all()
 }
 
-fn advise(error: Error) -> Failure {
-    let advice = match &error {
-        Error::Unavailable { reason, .. } if reason == "NO_LEADER" => {
-            "If the quorum is lost for good, add --no-quorum to export what this node has."
-        }
-        Error::Other(status) if status.code() == tonic::Code::Unimplemented => {
-            "This node is older than version 0.3.0. Upgrade it, or stop it and use --data-dir."
-        }
-        _ => return error.into(),
+async fn export(client: &Client, no_quorum: bool) -> Result<Vec<u8>, Failure> {
+    match client.cluster().back_up(ExportBackupRequest { no_quorum }).await {
+        Ok(file) => Ok(file),
+        Err(error) if error.reason().as_deref() == Some("NO_LEADER") => Err(Failure::from(error)
+            .advise("If the quorum is lost for good, add --no-quorum to export what this node has.")),
+        Err(error) => Err(explain(client, error).await),
+    }
+}
+
+/// To the client, a node that does not know the call looks like a wrong address.
+pub(crate) async fn explain(client: &Client, error: Error) -> Failure {
+    let may_be_unknown = match &error {
+        Error::Other(status) => status.code() == tonic::Code::Unimplemented,
+        other => matches!(other, Error::Invalid { .. }),
     };
-    Failure::from(error).advise(advice)
+    let is_old = |view: GetClusterResponse| view.rules < LogVersion::BACKUPS_ARE_RESTORED.0;
+    match may_be_unknown && client.cluster().get().await.is_ok_and(is_old) {
+        true => Failure::new("this node is older than version 0.3.0, and knows no backups")
+            .advise("Upgrade it. To back it up first, stop it and use `tollgate backup --data-dir`."),
+        false => error.into(),
+    }
 }
 
 fn text(head: &Head, may_be_stale: bool) -> String {

@@ -9,7 +9,7 @@ use tollgate_limiter::backup;
 
 use super::{
     Code, Failure, Remote,
-    backup::{head_json, head_text},
+    backup::{explain, head_json, head_text},
     duration, input,
     output::wire_seconds,
 };
@@ -47,7 +47,11 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
         };
         Failure::with(Code::Usage, format!("{} {unusable}", path.display())).advise(advice)
     })?;
-    let restored = remote.client()?.cluster().restore(&file, !no_pause).await?;
+    let client = remote.client()?;
+    let restored = match client.cluster().restore(&file, !no_pause).await {
+        Ok(restored) => restored,
+        Err(error) => return Err(explain(&client, error).await),
+    };
     // Rounded up: the time is a promise.
     let until = restored
         .use_unknown_until
