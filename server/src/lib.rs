@@ -17,6 +17,7 @@ pub mod node;
 pub mod open_calls;
 pub mod port_labels;
 pub mod ports;
+pub mod proxy;
 pub mod readiness;
 pub mod router;
 pub mod server;

@@ -17,7 +17,7 @@ use tracing::debug;
 
 use self::refusal::RequireTls;
 pub use self::{
-    bind::{BindError, Ports},
+    bind::{BindError, Ports, advice, listen},
     refusal::misdirected,
 };
 use crate::{

@@ -27,10 +27,8 @@ use tonic::service::Routes;
 use tracing::{info, warn};
 
 pub use self::error::ServerError;
-use self::{
-    port::{Port, PortsTls},
-    shutdown::Signals,
-};
+use self::port::PortsTls;
+pub(crate) use self::{port::Port, shutdown::Signals};
 use crate::{
     access::{Access, AccessRules, openness},
     config::{Config, Listen},

@@ -5585,6 +5585,29 @@ pub struct RevokeTokenRequest {
 /// The token is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeTokenResponse {}
+/// Checks a secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckTokenRequest {
+    /// The secret that somebody has presented.
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+    /// The resource that they want permits for. Empty: they want to read the whole cluster's state.
+    #[prost(string, tag = "2")]
+    pub resource: ::prost::alloc::string::String,
+}
+/// What the secret allows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckTokenResponse {
+    /// The token's name. Empty: no valid token has this secret.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the token allows what the request names.
+    #[prost(bool, tag = "2")]
+    pub allowed: bool,
+    /// `Token.consumers`.
+    #[prost(string, repeated, tag = "3")]
+    pub consumers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// What a token allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -5800,6 +5823,32 @@ pub mod token_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.TokenService", "RevokeToken"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells what the bearer of a secret may do. `tollgate proxy` checks its callers with it. Any caller that the node
+        /// serves may ask, because the answer reveals nothing that the secret itself would not.
+        pub async fn check_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tollgate.v1.TokenService/CheckToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tollgate.v1.TokenService", "CheckToken"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5847,6 +5896,15 @@ pub mod token_service_server {
             request: tonic::Request<super::RevokeTokenRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RevokeTokenResponse>,
+            tonic::Status,
+        >;
+        /// Tells what the bearer of a secret may do. `tollgate proxy` checks its callers with it. Any caller that the node
+        /// serves may ask, because the answer reveals nothing that the secret itself would not.
+        async fn check_token(
+            &self,
+            request: tonic::Request<super::CheckTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckTokenResponse>,
             tonic::Status,
         >;
     }
@@ -6048,6 +6106,51 @@ pub mod token_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RevokeTokenSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tollgate.v1.TokenService/CheckToken" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckTokenSvc<T: TokenService>(pub Arc<T>);
+                    impl<
+                        T: TokenService,
+                    > tonic::server::UnaryService<super::CheckTokenRequest>
+                    for CheckTokenSvc<T> {
+                        type Response = super::CheckTokenResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckTokenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TokenService>::check_token(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckTokenSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -32,11 +32,11 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use tollgate_presentation::text::duration;
 
-use self::remote::Remote;
 pub use self::{
     failure::{Code, Failure},
     output::{Output, print},
     preset::OwnPresets,
+    remote::Remote,
     resource::{ResourcePlan, parse_resources},
     table::table,
 };

@@ -151,6 +151,16 @@ impl Access {
         })
     }
 
+    /// The valid token with this secret, once this node knows all tokens and revocations. Call it in nobody's name.
+    pub async fn bearer_of(&self, secret: &str) -> Result<Option<Arc<Bearer>>, ReplicaError> {
+        self.catch_up.wait().await?;
+        let found = self.known().by_secret(format!("Bearer {secret}").as_bytes(), None);
+        Ok(match found.filter(|principal| !principal.has_ended()) {
+            Some(Principal::Bearer(bearer)) => Some(bearer),
+            _ => None,
+        })
+    }
+
     /// Waits until this node has all that the leader has now. For who may not read everything, it is refused.
     pub async fn catch_up(&self, timeout: Duration) -> Result<(), ReplicaError> {
         self.catch_up.ask(timeout).await

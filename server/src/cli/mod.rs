@@ -6,6 +6,7 @@ mod completions;
 #[cfg(feature = "tools")]
 mod demo;
 mod dev;
+mod proxy;
 mod server;
 
 use std::process::ExitCode;
@@ -38,6 +39,8 @@ pub struct Cli {
 enum Command {
     /// Runs one node.
     Server(Box<Flags>),
+    /// Runs a proxy in front of vendors: change your base URL, and each call waits for its turn.
+    Proxy(Box<proxy::Args>),
     /// Runs three nodes on this machine, with sample resources, to try things out.
     Dev(dev::Args),
     #[cfg(feature = "tools")]
@@ -73,6 +76,7 @@ impl Cli {
     async fn run(self) -> Result<ExitCode, Failure> {
         match self.command {
             Command::Server(flags) => server::run(*flags).await,
+            Command::Proxy(args) => proxy::run(*args).await,
             Command::Dev(args) => dev::run(args).await,
             #[cfg(feature = "tools")]
             Command::Demo(args) => demo::run(args).await,

@@ -18,6 +18,7 @@ use tollgate_definitions::{text, toml_reader::Fault};
 use tollgate_replica::members::{Member, NodeId};
 
 pub use check::check;
+pub use log_filter::log_filter;
 pub use pause::Pause;
 pub use recorded::differences;
 pub use settings::{Flags, Settings};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tollgate_limiter::{Command, CommandOutcome, Credential, TokenName};
+use tollgate_limiter::{Command, CommandOutcome, Credential, ResourceName, TokenName};
 use tollgate_proto::v1::{self, token_service_server::TokenService};
-use tollgate_replica::clock;
+use tollgate_replica::{call::ReplicaError, clock};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
@@ -43,6 +43,13 @@ impl TokenService for Tokens {
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let timeout = timeout(request.metadata());
         answer(&self.node, "RevokeToken", self.revoke(request.into_inner(), timeout).await)
+    }
+
+    async fn check_token(
+        &self,
+        request: Request<v1::CheckTokenRequest>,
+    ) -> Result<Response<v1::CheckTokenResponse>, Status> {
+        answer(&self.node, "CheckToken", self.check(request.into_inner()).await)
     }
 }
 
@@ -93,6 +100,24 @@ impl Tokens {
             }
             other => Err(Failure::mismatch(&other)),
         }
+    }
+
+    async fn check(&self, request: v1::CheckTokenRequest) -> Result<v1::CheckTokenResponse, Failure> {
+        let v1::CheckTokenRequest { secret, resource } = request;
+        let resource = (!resource.is_empty()).then(|| ResourceName::new(&resource)).transpose();
+        let resource = resource.map_err(|problem| token::invalid("resource", problem))?;
+        // A task of its own has no bearer, so the leader answers it whatever the caller may read.
+        let access = self.node.access.clone();
+        let found = tokio::spawn(async move { access.bearer_of(&secret).await }).await;
+        let Some(bearer) = found.unwrap_or(Err(ReplicaError::ShuttingDown))? else {
+            return Ok(v1::CheckTokenResponse::default());
+        };
+        let allowed = match resource {
+            Some(resource) => bearer.token.permissions.permits && bearer.token.covers(&resource),
+            None => bearer.reads_everything(),
+        };
+        let v1::Token { name, consumers, .. } = token::to_wire(&bearer.token, clock::wall());
+        Ok(v1::CheckTokenResponse { name, allowed, consumers })
     }
 
     async fn command(&self, command: Command, timeout: Duration) -> Result<CommandOutcome, Failure> {

@@ -54,12 +54,13 @@ fn denied<B>(node: &Node, request: &Request<B>) -> Option<Status> {
 }
 
 /// What the request was addressed to, with the port. HTTP/2 has it in the address, HTTP/1 in a header.
-fn host<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
+pub fn host<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> &'r str {
     let header = || headers.get(header::HOST).and_then(|host| host.to_str().ok());
     uri.authority().map(|authority| authority.as_str()).or_else(header).unwrap_or_default()
 }
 
-fn refusal(
+/// Why the request may come from a web page of another site.
+pub fn refusal(
     method: &Method,
     host: &str,
     headers: &HeaderMap,

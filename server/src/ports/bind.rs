@@ -24,7 +24,8 @@ pub struct BindError {
     source: io::Error,
 }
 
-fn advice(error: &io::Error) -> &'static str {
+/// What to do if a port cannot be bound.
+pub fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::AddrInUse => "stop the process that has this port, or choose another port",
         ErrorKind::AddrNotAvailable => "choose an address that this machine has",
@@ -77,7 +78,8 @@ fn bind(
     listen(address).map_err(|source| BindError { setting, flag, variable, address, source })
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+/// Binds one port.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

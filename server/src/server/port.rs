@@ -2,6 +2,7 @@
 
 use std::{net::TcpListener, sync::Arc, time::Duration};
 
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::warn;
@@ -44,7 +45,7 @@ impl PortsTls {
 }
 
 /// A port that is served.
-pub(super) struct Port {
+pub(crate) struct Port {
     stop: CancellationToken,
     task: AbortOnDropHandle<()>,
 }
@@ -58,8 +59,20 @@ impl Port {
         threads: &Threads,
         metrics: &Metrics,
     ) -> Port {
-        let stop = CancellationToken::new();
         let refused = metrics.connections_refused.get_or_create(&PortLabels { port: audience.name }).clone();
+        Port::serve_counting(audience, listener, tls, services, threads, refused)
+    }
+
+    /// `refused` counts the connections that were closed because there were too many.
+    pub fn serve_counting(
+        audience: Audience,
+        listener: TcpListener,
+        tls: Option<Arc<LiveTls>>,
+        services: impl Services,
+        threads: &Threads,
+        refused: Counter,
+    ) -> Port {
+        let stop = CancellationToken::new();
         let served = ports::serve(audience, listener, tls, services, threads.clone(), refused, stop.clone());
         let task = AbortOnDropHandle::new(threads.first().spawn(async move {
             if let Err(error) = served.await {

@@ -29,7 +29,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 const PEERS_CLOSE_MAX: Duration = Duration::from_secs(1);
 
 /// The first and the second SIGTERM or SIGINT of the process.
-pub(super) struct Signals {
+pub(crate) struct Signals {
     pub first: CancellationToken,
     pub second: CancellationToken,
     _task: AbortOnDropHandle<()>,

@@ -10,6 +10,7 @@ mod export;
 mod many;
 mod otlp;
 mod protobuf;
+mod proxied;
 mod request;
 pub mod settings;
 mod span;
@@ -53,16 +54,25 @@ struct Queue {
 impl Traces {
     /// Begins to send spans to a collector, in the name of this node.
     pub fn start(collector: Collector, node: NodeId, cluster: &str) -> io::Result<Traces> {
+        Traces::of(collector, Process::new(node, cluster))
+    }
+
+    /// The same for the proxy at this address.
+    pub fn of_proxy(collector: Collector, address: &str) -> io::Result<Traces> {
+        Traces::of(collector, Process::proxy(address))
+    }
+
+    fn of(collector: Collector, process: Process) -> io::Result<Traces> {
         let (sender, spans) = mpsc::channel(SPANS_QUEUED_MAX);
         let dropped = Arc::<AtomicU64>::default();
-        let exported = export(collector, Process::new(node, cluster), spans, dropped.clone());
+        let exported = export(collector, process, spans, dropped.clone());
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         thread::Builder::new().name("traces".to_owned()).spawn(move || runtime.block_on(exported))?;
         Ok(Traces(Some(Arc::new(Queue { spans: sender, dropped }))))
     }
 
     /// The trace of a request, if its spans are wanted.
-    fn context(&self, headers: &HeaderMap) -> Option<TraceContext> {
+    pub fn context(&self, headers: &HeaderMap) -> Option<TraceContext> {
         self.0.as_ref()?;
         TraceContext::of(headers).filter(|context| context.is_sampled)
     }

@@ -37,6 +37,11 @@ impl Process {
         Process { instance: format!("{cluster}/{node}") }
     }
 
+    /// A proxy.
+    pub fn proxy(address: &str) -> Process {
+        Process { instance: format!("proxy/{address}") }
+    }
+
     /// A request to a collector.
     pub fn export_request(&self, spans: &[Span]) -> Vec<u8> {
         let mut request = Writer::with_capacity(SPAN_BYTES * (spans.len() + 1));
@@ -61,6 +66,10 @@ fn write(to: &mut Writer, span: &Span) {
     let kind = match work {
         Work::Permit { resource, .. } => {
             to.bytes(5, format!("permit {resource}"));
+            Kind::Server
+        }
+        Work::Proxied { summary, .. } => {
+            to.bytes(5, format!("proxy {}", summary.resource));
             Kind::Server
         }
         Work::Wait => {
@@ -103,6 +112,13 @@ fn write_attributes(to: &mut Writer, work: &Work) {
                 Some(Decision::Shared) => say("tollgate.decision", "shared"),
                 None => {}
             }
+        }
+        Work::Proxied { summary, status } => {
+            say("tollgate.resource", &summary.resource);
+            say("tollgate.consumer", &summary.consumer);
+            say("tollgate.permit_id", &summary.permit_id);
+            say("tollgate.source", summary.source());
+            attribute(to, 9, "http.response.status_code", |value| value.number(3, u64::from(*status)));
         }
         Work::Wait => {}
         Work::VendorCall { permit_id, status } => {

@@ -34,6 +34,13 @@ pub enum Work {
         /// The answer; none if there was an error.
         decision: Option<Decision>,
     },
+    /// A call goes through the proxy.
+    Proxied {
+        /// What happened to it.
+        summary: Box<tollgate_proxy::Summary>,
+        /// The status of its answer.
+        status: u16,
+    },
     /// Such a request waits in the queue.
     Wait,
     /// Somebody holds a permit, to call the vendor.

@@ -225,6 +225,15 @@ impl<'a> Tokens<'a> {
         Ok(answer.tokens)
     }
 
+    /// Tells whether a secret allows permits for a resource; with an empty `resource`, whether it allows reading everything.
+    ///
+    /// # Errors
+    /// Only those that any call may have. A secret that is not valid gets a response without a name.
+    pub async fn check(&self, secret: &str, resource: &str) -> Result<v1::CheckTokenResponse, Error> {
+        let request = v1::CheckTokenRequest { secret: secret.to_owned(), resource: resource.to_owned() };
+        call!(self.client, Reading, TokenServiceClient.check_token(request))
+    }
+
     /// Revokes a token: once this returns, it allows nothing any more.
     ///
     /// # Errors

@@ -102,7 +102,7 @@ impl Observation {
     }
 
     /// In the words of the server.
-    pub(super) fn outcome(&self) -> Outcome {
+    pub fn outcome(&self) -> Outcome {
         match self {
             Observation::Answered(answer) => match answer.status() {
                 429 => Outcome::Throttled,

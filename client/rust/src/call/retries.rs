@@ -111,6 +111,26 @@ impl Retries {
         Retries { tries: 1, ..Retries::default() }
     }
 
+    /// For programs that make their own tries: how long to pause after the n-th try of an idempotent call, from 1 on. `None`
+    /// if it was the last.
+    pub fn pause_after(
+        &self,
+        observation: &Observation,
+        understood: Option<&Understood>,
+        n: u32,
+    ) -> Option<Duration> {
+        let tried = Tried {
+            observation,
+            understood,
+            retry_after: super::tries::retry_after(observation),
+            idempotent: true,
+        };
+        match self.next(&tried, n, rand::random()) {
+            Next::AskAfter(pause) => Some(pause),
+            Next::Stop => None,
+        }
+    }
+
     /// What follows the n-th try, from 1 on. `random` is drawn from 0 to 1.
     pub(super) fn next(&self, tried: &Tried<'_>, n: u32, random: f64) -> Next {
         if n >= self.tries || !self.allow(tried) {

@@ -236,7 +236,7 @@ fn refusal(observation: Observation, understood: Option<&Understood>) -> Option<
     limited.then(|| Box::new(answer))
 }
 
-fn retry_after(observation: &Observation) -> Option<Duration> {
+pub(super) fn retry_after(observation: &Observation) -> Option<Duration> {
     #[expect(
         clippy::disallowed_methods,
         reason = "a vendor's date is compared with the wall clock, or not at all"

@@ -161,8 +161,8 @@ impl Release {
         ending::end(&client, Ending { request, held_until, is_certain: is_own }, deadline).await
     }
 
-    /// Ends the permit in the background.
-    pub(crate) fn detach(self) {
+    /// Ends the permit in the background. [`Client::close`] waits for that.
+    pub fn detach(self) {
         let Release { client, request, permit, held_until, .. } = self;
         if let Some(permit) = permit {
             permit.ended();

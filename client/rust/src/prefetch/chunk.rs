@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::{runtime::Handle, task::AbortHandle};
-use tollgate_proto::v1::{AcquirePermitRequest, Outcome};
+use tollgate_proto::v1::{AcquirePermitRequest, LimitUsage, Outcome};
 
 use crate::{
     clock::{End, SleepAwareInstant},
@@ -24,6 +24,7 @@ pub struct Prefetched {
 struct Source {
     permit_id: String,
     key: String,
+    usage: Vec<LimitUsage>,
     usable_until: End,
 }
 
@@ -32,7 +33,8 @@ impl Source {
     fn new(permit: &Permit, hold: Duration) -> Source {
         let held = SleepAwareInstant::now().lasting(hold);
         let usable_until = permit.dispatch_until().map_or(held, |until| held.or(until));
-        Source { permit_id: permit.id().to_owned(), key: permit.key().to_owned(), usable_until }
+        let usage = permit.usage().to_vec();
+        Source { permit_id: permit.id().to_owned(), key: permit.key().to_owned(), usage, usable_until }
     }
 }
 
@@ -50,6 +52,11 @@ impl Prefetched {
     /// Names the permit at the server that this is a part of; opaque.
     pub fn permit_id(&self) -> &str {
         &self.source.permit_id
+    }
+
+    /// What was left of each limit that applies, after the grant of that whole permit.
+    pub fn usage(&self) -> &[LimitUsage] {
+        &self.source.usage
     }
 
     /// Ask this right before the call is dispatched.

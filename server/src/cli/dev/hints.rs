@@ -9,9 +9,15 @@ use tollgate_replica::members::NodeId;
 use super::{Layout, node::program};
 
 /// The port at which the client looks for a node by default.
-const DEFAULT_PORT: u16 = 7600;
+pub const DEFAULT_PORT: u16 = 7600;
 
-pub fn welcome(layout: &Layout, pids: &BTreeMap<NodeId, u32>, leader: NodeId, samples: &[String]) -> String {
+pub fn welcome(
+    layout: &Layout,
+    pids: &BTreeMap<NodeId, u32>,
+    leader: NodeId,
+    samples: &[String],
+    proxy: &str,
+) -> String {
     let rows: Vec<_> = pids
         .iter()
         .map(|(&id, pid)| {
@@ -28,7 +34,7 @@ pub fn welcome(layout: &Layout, pids: &BTreeMap<NodeId, u32>, leader: NodeId, sa
     let nodes = table(["NODE", "PROCESS", "CLIENTS", "METRICS", "LOG", ""], &rows);
     let pid = pids.get(&leader).map_or_else(|| "PID".to_owned(), u32::to_string);
     format!(
-        "{nodes}\n\nSample resources: {}\n\nTry in another terminal:\n{}\n\nCtrl-C stops the cluster; its data stays.",
+        "{nodes}\n\nSample resources: {}\n{proxy}\n\nTry in another terminal:\n{}\n\nCtrl-C stops the cluster; its data stays.",
         samples.join(", "),
         lines(layout, &pid),
     )

@@ -2,6 +2,7 @@
 
 mod hints;
 mod node;
+mod proxy;
 
 use std::{collections::BTreeMap, fs, net::TcpListener, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -83,7 +84,8 @@ async fn serve(layout: &Layout, nodes: &mut Vec<Node>, client: &Client) -> Resul
     let samples = create_samples(client).await?;
     let pids: BTreeMap<NodeId, u32> =
         nodes.iter().filter_map(|node| Some((node.id, node.process_id()?))).collect();
-    print(&hints::welcome(layout, &pids, started.leader_id, &samples))?;
+    let (_proxy, proxy_line) = proxy::start(layout, client, &samples);
+    print(&hints::welcome(layout, &pids, started.leader_id, &samples, &proxy_line))?;
 
     while !nodes.is_empty() {
         let (node, how) = next_end(nodes).await;

@@ -1,0 +1,71 @@
+//! Which headers pass the proxy.
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use tollgate_vendors::route::Origin;
+
+/// They describe one connection (RFC 9110, 7.6.1).
+const HOP_BY_HOP: [&str; 8] = [
+    "connection",
+    "keep-alive",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// Where SDKs put their credential.
+pub const CREDENTIALS: [&str; 5] =
+    ["authorization", "x-api-key", "api-key", "x-shopify-access-token", "x-goog-api-key"];
+
+pub fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok())
+}
+
+/// The elements of a header that is a list.
+pub fn list(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}
+
+/// Whether a header that is a list has this element.
+pub fn lists(headers: &HeaderMap, name: HeaderName, element: &str) -> bool {
+    list(headers, name).any(|listed| listed.eq_ignore_ascii_case(element))
+}
+
+/// Removes the headers of the connection, and Tollgate's own.
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let is_own =
+        |name: &&HeaderName| name.as_str().starts_with("tollgate-") || HOP_BY_HOP.contains(&name.as_str());
+    let named = list(headers, header::CONNECTION).filter_map(|name| name.parse().ok());
+    for name in headers.keys().filter(is_own).cloned().chain(named).collect::<Vec<HeaderName>>() {
+        headers.remove(name);
+    }
+}
+
+/// A caller's headers as the vendor gets them.
+pub fn for_vendor(mut headers: HeaderMap, origin: &Origin) -> HeaderMap {
+    let takes_trailers = lists(&headers, header::TE, "trailers");
+    let takes_gzip = list(&headers, header::ACCEPT_ENCODING).any(accepts_gzip);
+    remove_hop_by_hop(&mut headers);
+    headers.remove(header::EXPECT);
+    if takes_trailers {
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        headers.insert(header::CONNECTION, HeaderValue::from_static("te"));
+    }
+    // The proxy must read links, usage and errors in the answer, and gzip is the one coding that it knows.
+    if let Some(codings) = headers.get_mut(header::ACCEPT_ENCODING) {
+        *codings = HeaderValue::from_static(if takes_gzip { "gzip" } else { "identity" });
+    }
+    if let Ok(host) = HeaderValue::from_str(origin.authority().as_str()) {
+        headers.insert(header::HOST, host);
+    }
+    headers
+}
+
+fn accepts_gzip(element: &str) -> bool {
+    let (coding, weight) = element.split_once(';').unwrap_or((element, ""));
+    let is_refused = weight.trim().strip_prefix("q=").is_some_and(|weight| weight.parse() == Ok(0.0));
+    coding.trim().eq_ignore_ascii_case("gzip") && !is_refused
+}

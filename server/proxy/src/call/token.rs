@@ -1,0 +1,91 @@
+//! The caller's token. The cluster says what it allows, and the proxy remembers that for a moment.
+
+use std::{num::NonZeroUsize, sync::Arc, time::Duration};
+
+use http::{HeaderMap, StatusCode};
+use lru::LruCache;
+use parking_lot::Mutex;
+use tokio::{sync::OnceCell, time::Instant};
+use tollgate_client::v1::CheckTokenResponse;
+
+use super::headers::{CREDENTIALS, text};
+use crate::{refusal::Refusal, upstream::Context};
+
+/// A revoked token works for at most this long.
+const REMEMBERED_FOR: Duration = Duration::from_secs(2);
+
+const REMEMBERED_MAX: NonZeroUsize = NonZeroUsize::new(10_000).expect("it is not 0");
+
+/// What the secrets of all tokens begin with.
+const PREFIX: &str = "tollgate_";
+
+/// Longer than any secret.
+const SECRET_BYTES_MAX: usize = 200;
+
+/// Calls that come together share one question.
+type Check = Arc<OnceCell<Arc<CheckTokenResponse>>>;
+
+/// By secret and resource.
+pub struct Tokens(Mutex<LruCache<(String, String), (Instant, Check)>>);
+
+impl Default for Tokens {
+    fn default() -> Tokens {
+        Tokens(Mutex::new(LruCache::sparse(REMEMBERED_MAX)))
+    }
+}
+
+impl Tokens {
+    /// Checks the caller's token, and takes it out of the headers so that no vendor sees it. Without a `resource`, the
+    /// token must allow reading everything.
+    pub async fn admit(
+        &self,
+        context: &Context,
+        resource: &str,
+        headers: &mut HeaderMap,
+    ) -> Result<Option<Arc<CheckTokenResponse>>, Refusal> {
+        let unknown = |message| Refusal::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", message);
+        let Some(secret) = take_secret(headers) else {
+            let message =
+                "a token of Tollgate is required: send it as your API key, or in the header Tollgate-Token";
+            return if context.settings.require_tokens { Err(unknown(message)) } else { Ok(None) };
+        };
+        let invalid = || unknown("the token is not valid: it was never created, was revoked, or has expired");
+        if secret.len() > SECRET_BYTES_MAX {
+            return Err(invalid());
+        }
+        let check = self.check(&secret, resource);
+        let ask = || async { context.client.tokens().check(&secret, resource).await.map(Arc::new) };
+        match check.get_or_try_init(ask).await? {
+            bearer if bearer.name.is_empty() => Err(invalid()),
+            bearer if bearer.allowed => Ok(Some(bearer.clone())),
+            _ => {
+                let wanted =
+                    if resource.is_empty() { "reading on the whole cluster" } else { "permits for " };
+                let message = format!("the token does not allow {wanted}{resource}");
+                Err(Refusal::new(StatusCode::FORBIDDEN, "NOT_PERMITTED", message))
+            }
+        }
+    }
+
+    fn check(&self, secret: &str, resource: &str) -> Check {
+        let (mut remembered, fresh) = (self.0.lock(), || (Instant::now(), Check::default()));
+        let entry = remembered.get_or_insert_mut((secret.to_owned(), resource.to_owned()), fresh);
+        if entry.0.elapsed() >= REMEMBERED_FOR {
+            *entry = fresh();
+        }
+        entry.1.clone()
+    }
+}
+
+fn take_secret(headers: &mut HeaderMap) -> Option<String> {
+    let mut secret = text(headers, "tollgate-token").map(str::to_owned);
+    for name in CREDENTIALS {
+        // SDKs put `Bearer` or `token` before it.
+        let last_word = text(headers, name).and_then(|value| value.rsplit(' ').next());
+        if let Some(found) = last_word.filter(|word| word.starts_with(PREFIX)).map(str::to_owned) {
+            headers.remove(name);
+            secret.get_or_insert(found);
+        }
+    }
+    secret
+}

@@ -1,0 +1,107 @@
+//! What the proxy must know about a resource. It reads the definition from the cluster, and again every few seconds.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tollgate_client::{
+    Client,
+    v1::{Limit, Resource, Scope, limit::Kind},
+};
+use tracing::{info, warn};
+
+use crate::refusal::Refusal;
+
+/// How long a read may take: longer than a failover.
+const DEADLINE: Duration = Duration::from_secs(3);
+
+/// Calls get a failure for this long before one of them asks again.
+const FAILURE_LASTS: Duration = Duration::from_millis(500);
+
+pub struct Definition(pub Resource);
+
+impl Definition {
+    pub fn limit(&self, name: &str) -> Option<&Limit> {
+        self.0.limits.iter().find(|limit| limit.name == name)
+    }
+
+    pub fn counts_slots(&self, limit: &str) -> bool {
+        self.limit(limit).is_some_and(|limit| matches!(limit.kind, Some(Kind::Concurrency(_))))
+    }
+
+    pub fn has_scope(&self, scope: Scope) -> bool {
+        self.0.limits.iter().any(|limit| limit.scope() == scope)
+    }
+
+    /// The most that one permit can have of a dimension; `None` if no limit counts it.
+    pub fn most_of(&self, dimension: &str) -> Option<u64> {
+        let most = |limit: &Limit| match &limit.kind {
+            _ if limit.shadow => u64::MAX,
+            Some(Kind::TokenBucket(bucket)) => bucket.capacity,
+            Some(Kind::FixedWindow(window)) => window.amount,
+            Some(Kind::SlidingWindow(window)) => window.amount,
+            _ => u64::MAX,
+        };
+        let tightened = |limit: &Limit| {
+            let of_limit = self.0.tightened.iter().filter(|tightened| tightened.limit == limit.name);
+            of_limit.map(|tightened| tightened.amount).fold(most(limit), u64::min)
+        };
+        self.0.limits.iter().filter(|limit| limit.dimension == dimension).map(tightened).min()
+    }
+
+    /// The preset that reads the vendor's answers, if the resource names one.
+    pub fn vendor(&self) -> Option<&str> {
+        self.0.feedback.as_ref().map(|rules| rules.vendor.as_str()).filter(|vendor| !vendor.is_empty())
+    }
+}
+
+/// The definition as it was last read.
+#[derive(Default)]
+pub struct LiveDefinition {
+    known: Mutex<Option<Arc<Definition>>>,
+    failure: Mutex<Option<(Instant, Refusal)>>,
+    reading: tokio::sync::Mutex<()>,
+}
+
+impl LiveDefinition {
+    /// Asks the cluster only if there is none yet.
+    pub async fn get(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
+        if let Some(known) = self.known.lock().clone() {
+            return Ok(known);
+        }
+        let _alone = self.reading.lock().await;
+        let failure = self.failure.lock().clone().filter(|(at, _)| at.elapsed() < FAILURE_LASTS);
+        let known = self.known.lock().clone();
+        match (known, failure) {
+            (Some(known), _) => Ok(known),
+            (None, Some((_, refusal))) => Err(refusal),
+            (None, None) => self.read(client, resource).await,
+        }
+    }
+
+    /// After a failure, the last definition stays in use.
+    pub async fn read(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
+        match client.clone().with_deadline(DEADLINE).resources().get(resource).await {
+            Ok(read) => {
+                if self.failure.lock().take().is_some() {
+                    info!(resource, "the resource can be read again");
+                }
+                Ok(self.known.lock().insert(Arc::new(Definition(read))).clone())
+            }
+            Err(error) => {
+                let refusal = Refusal::from(error);
+                let before = self.failure.lock().replace((Instant::now(), refusal.clone()));
+                if before.is_none_or(|(_, before)| before.reason != refusal.reason) {
+                    warn!(resource, problem = refusal.message, "the resource cannot be read");
+                }
+                Err(refusal)
+            }
+        }
+    }
+
+    /// Why the resource could not be read the last time, if it could not.
+    pub fn problem(&self) -> Option<String> {
+        let failure = self.failure.lock().as_ref().map(|(_, refusal)| refusal.message.clone());
+        failure.or_else(|| self.known.lock().is_none().then(|| "the cluster has not answered yet".to_owned()))
+    }
+}

@@ -1,0 +1,86 @@
+//! Looks into compressed answers. The proxy asks vendors for no other coding than gzip.
+
+use std::{
+    borrow::Cow,
+    io::{self, Read, Write},
+    mem,
+};
+
+use flate2::{Compression, read, write};
+use http::{HeaderMap, header::CONTENT_ENCODING};
+
+/// Compressed bytes that are decoded at a time. They can grow a thousandfold.
+const STEP_BYTES: usize = 4 << 10;
+
+/// A content coding that the proxy can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coding {
+    Identity,
+    Gzip,
+}
+
+impl Coding {
+    pub fn of(headers: &HeaderMap) -> Option<Coding> {
+        let name = headers.get(CONTENT_ENCODING).map_or(&b"identity"[..], |name| name.as_bytes());
+        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+        is("identity").then_some(Coding::Identity).or(is("gzip").then_some(Coding::Gzip))
+    }
+
+    /// `None` if the data is damaged, or decodes to more than `limit` bytes.
+    pub fn decode(self, data: &[u8], limit: usize) -> Option<Cow<'_, [u8]>> {
+        let mut plain = Cow::Borrowed(data);
+        if self == Coding::Gzip {
+            let mut decoded = Vec::new();
+            read::MultiGzDecoder::new(data).take(limit as u64 + 1).read_to_end(&mut decoded).ok()?;
+            plain = decoded.into();
+        }
+        (plain.len() <= limit).then_some(plain)
+    }
+
+    pub fn decoder(self) -> Decoder {
+        Decoder((self == Coding::Gzip).then(|| write::MultiGzDecoder::new(Vec::new())))
+    }
+
+    pub fn encoder(self) -> Encoder {
+        Encoder((self == Coding::Gzip).then(|| write::GzEncoder::new(Vec::new(), Compression::fast())))
+    }
+}
+
+/// Decodes a body as it comes.
+pub struct Decoder(Option<write::MultiGzDecoder<Vec<u8>>>);
+
+impl Decoder {
+    pub fn feed(&mut self, data: &[u8], mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let Some(decoder) = &mut self.0 else { return take(data) };
+        data.chunks(STEP_BYTES).try_for_each(|step| {
+            decoder.write_all(step)?;
+            decoder.flush()?;
+            take(&mem::take(decoder.get_mut()))
+        })
+    }
+
+    /// Fails if the body was cut or damaged.
+    pub fn finish(&mut self) -> io::Result<()> {
+        self.0.as_mut().map_or(Ok(()), write::MultiGzDecoder::try_finish)
+    }
+}
+
+/// Encodes a body as it comes, and holds nothing back.
+pub struct Encoder(Option<write::GzEncoder<Vec<u8>>>);
+
+impl Encoder {
+    pub fn feed(&mut self, plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+        let Some(encoder) = &mut self.0 else { return out.write_all(plain) };
+        encoder.write_all(plain)?;
+        encoder.flush()?;
+        out.append(encoder.get_mut());
+        Ok(())
+    }
+
+    pub fn finish(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
+        let Some(encoder) = &mut self.0 else { return Ok(()) };
+        encoder.try_finish()?;
+        out.append(encoder.get_mut());
+        Ok(())
+    }
+}

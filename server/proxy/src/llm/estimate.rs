@@ -1,0 +1,102 @@
+//! What to reserve for a call: its input by size, and as much output as nine of ten similar calls had.
+
+use std::{collections::VecDeque, num::NonZeroUsize};
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::call::Labels;
+
+/// The rule of thumb for English text.
+const BYTES_PER_TOKEN: u64 = 4;
+
+/// An image or a file counts as this many bytes of text. Its base64 says little about its tokens.
+const ATTACHMENT_BYTES: u64 = 6_000;
+
+/// The output to expect before any was seen.
+const OUTPUT_DEFAULT: u64 = 1_000;
+
+const OUTPUTS_KEPT: usize = 100;
+const KINDS_KEPT: NonZeroUsize = NonZeroUsize::new(1_000).expect("it is not 0");
+
+/// The last outputs, by operation and consumer.
+pub struct Outputs(Mutex<LruCache<(String, String), VecDeque<u64>>>);
+
+impl Default for Outputs {
+    fn default() -> Outputs {
+        Outputs(Mutex::new(LruCache::sparse(KINDS_KEPT)))
+    }
+}
+
+impl Outputs {
+    pub fn expected(&self, labels: &Labels) -> u64 {
+        let Some(mut seen) = self.0.lock().get(&kind(labels)).cloned() else { return OUTPUT_DEFAULT };
+        let rank = seen.len() * 9 / 10;
+        *seen.make_contiguous().select_nth_unstable(rank).1
+    }
+
+    pub fn learn(&self, labels: &Labels, output: u64) {
+        let mut outputs = self.0.lock();
+        let seen = outputs.get_or_insert_mut(kind(labels), VecDeque::new);
+        seen.push_front(output);
+        seen.truncate(OUTPUTS_KEPT);
+    }
+}
+
+fn kind(labels: &Labels) -> (String, String) {
+    (labels.operation.clone(), labels.consumer.clone())
+}
+
+/// The amounts for a request with this body. A body that was too large to read counts by its length.
+pub fn reserve(body: Option<&[u8]>, length: u64, expected_output: u64) -> [(String, u64); 3] {
+    let request = body.and_then(|body| serde_json::from_slice::<Value>(body).ok());
+    let Some(request) = request else {
+        return super::amounts(length.div_ceil(BYTES_PER_TOKEN), expected_output);
+    };
+    let bounds = ["max_tokens", "max_completion_tokens", "max_output_tokens"];
+    let most = bounds.iter().filter_map(|field| request[field].as_u64()).min().unwrap_or(u64::MAX);
+    let most = most.saturating_mul(request["n"].as_u64().unwrap_or(1));
+    super::amounts(text_bytes(&request).div_ceil(BYTES_PER_TOKEN), expected_output.min(most))
+}
+
+fn text_bytes(value: &Value) -> u64 {
+    match value {
+        Value::String(text) if text.starts_with("data:") => ATTACHMENT_BYTES.min(text.len() as u64),
+        Value::String(text) => text.len() as u64,
+        Value::Array(values) => values.iter().map(text_bytes).sum(),
+        Value::Object(_) if value["type"] == "base64" => ATTACHMENT_BYTES,
+        Value::Object(fields) => {
+            fields.iter().map(|(name, value)| name.len() as u64 + text_bytes(value)).sum()
+        }
+        // Input that is made of tokens already has one number for each.
+        _ => BYTES_PER_TOKEN,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn reserved(request: &Value, expected: u64) -> (u64, u64) {
+        let [_, (_, input), (_, output)] = reserve(Some(request.to_string().as_bytes()), 0, expected);
+        (input, output)
+    }
+
+    #[test]
+    fn text_counts_by_its_size_and_attachments_do_not() {
+        let (text, image) = ("x".repeat(4_000), "A".repeat(1 << 20));
+        assert_eq!(reserved(&json!({"text": text}), 7), (1_001, 7));
+        assert_eq!(reserved(&json!([format!("data:image/png;base64,{image}")]), 7).0, 1_500);
+        assert_eq!(reserved(&json!([{"type": "base64", "data": image}]), 7).0, 1_500);
+    }
+
+    #[test]
+    fn the_output_is_at_most_what_the_request_allows() {
+        assert_eq!(reserved(&json!({"max_tokens": 50}), 900).1, 50);
+        assert_eq!(reserved(&json!({"max_completion_tokens": 50, "n": 3}), 900).1, 150);
+        assert_eq!(reserved(&json!({"max_tokens": 64_000}), 900).1, 900);
+    }
+}

@@ -1,0 +1,89 @@
+//! The answers that come from the proxy, and not from the vendor. Each has the header `Tollgate-Error`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::BodyExt;
+use serde_json::json;
+use tollgate_client::Error;
+
+use crate::body::{Body, Buffered};
+
+/// Why a call has no answer from the vendor.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    status: StatusCode,
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+    retry_after: Option<Duration>,
+}
+
+impl Refusal {
+    /// `reason` is for programs, and `message` for people.
+    pub fn new(status: StatusCode, reason: &'static str, message: impl Into<String>) -> Refusal {
+        Refusal { status, reason, message: message.into(), retry_after: None }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
+        Refusal::new(StatusCode::BAD_REQUEST, "INVALID_REQUEST", message)
+    }
+
+    /// The turn cannot come in time.
+    pub(crate) fn limited(message: String, retry_after: Duration) -> Refusal {
+        let retry_after = Some(retry_after);
+        Refusal { retry_after, ..Refusal::new(StatusCode::TOO_MANY_REQUESTS, "RATE_LIMITED", message) }
+    }
+
+    /// The same call may succeed in a moment.
+    pub(crate) fn unavailable(reason: &'static str, message: impl Into<String>) -> Refusal {
+        let retry_after = Some(Duration::from_secs(1));
+        Refusal { retry_after, ..Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason, message) }
+    }
+
+    /// Only an operator can help.
+    pub(crate) fn misconfigured(message: impl Into<String>) -> Refusal {
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "MISCONFIGURED", message)
+    }
+
+    /// The response. SDKs look for the message in different places, so it stands in two.
+    pub fn into_response(self) -> Response<Body> {
+        let Refusal { status, reason, message, retry_after } = self;
+        let message = format!("tollgate proxy: {message}");
+        let text = json!({"message": message, "error": {"reason": reason, "message": message}}).to_string();
+        let mut response = Response::new(Buffered::from(Bytes::from(text + "\n")).boxed_unsync());
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.insert("tollgate-error", HeaderValue::from_static(reason));
+        if let Some(wait) = retry_after {
+            let millis = u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(1);
+            headers.insert(header::RETRY_AFTER, millis.div_ceil(1_000).into());
+            headers.insert("retry-after-ms", millis.into());
+        } else if status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert("x-should-retry", HeaderValue::from_static("false"));
+        } else if status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Refusal {
+        let message = error.to_string();
+        match error {
+            Error::Denied(denial) => match denial.retry_after {
+                Some(wait) => Refusal::limited(message, wait),
+                None => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "PAUSED", message),
+            },
+            Error::QueueFull { retry_after, .. } => Refusal::limited(message, retry_after),
+            Error::Invalid { .. } => Refusal::invalid(message),
+            Error::NotFound { .. } => {
+                Refusal::misconfigured(format!("{message}; define it with `tollgate resource apply`"))
+            }
+            error if error.is_temporary() => Refusal::unavailable("CLUSTER_UNAVAILABLE", message),
+            _ => Refusal::misconfigured(format!("the cluster refuses the proxy: {message}")),
+        }
+    }
+}

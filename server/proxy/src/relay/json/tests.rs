@@ -1,0 +1,65 @@
+use proptest::prelude::*;
+
+use super::{super::links::tests::links, *};
+
+/// `$` is a link that changes, and `%` is one that stays.
+const PAGES: [&str; 7] = [
+    r#"{"results": [{"url": "%", "note": "\"next\": \"%\""}], "paging": {"next": {"after": "7", "link": "$"}}}"#,
+    r#"{"value":[],"@odata.nextLink":"$","members@odata.nextLink" : "$"}"#,
+    r#"{"links": {"self": "%", "next": "$", "prev": null}, "link": "%"}"#,
+    r#"{"next_page": "$", "text": "ends with a backslash \\", "nextRecordsUrl": "/services/data/q-2000"}"#,
+    r#"{"next": {"owner": {"url": "%"}, "href": "$"}, "url": "%"}"#,
+    r#"["next", "%", {"next": ["%"]}]"#,
+    r#"{"next": "https://other.example/x", "cut": {"next": "https://api.exam"#,
+];
+
+fn encoded(coding: Coding, plain: &[u8]) -> Vec<u8> {
+    let (mut encoder, mut out) = (coding.encoder(), Vec::new());
+    encoder.feed(plain, &mut out).unwrap();
+    encoder.finish(&mut out).unwrap();
+    out
+}
+
+fn streamed(coding: Coding, plain: &[u8], step: usize) -> Vec<u8> {
+    let mut rewriter = Rewriter::new(links(), coding);
+    let mut out: Vec<u8> =
+        encoded(coding, plain).chunks(step).flat_map(|chunk| rewriter.feed(chunk).unwrap()).collect();
+    out.extend(rewriter.finish().unwrap());
+    coding.decode(&out, usize::MAX >> 1).unwrap().into_owned()
+}
+
+#[test]
+fn links_to_pages_change_however_the_answer_is_cut() {
+    for (page, coding) in PAGES.iter().flat_map(|page| [(page, Coding::Identity), (page, Coding::Gzip)]) {
+        let kept = page.replace('%', "https://api.example.com/x");
+        let sent = kept.replace('$', r"https:\/\/api.example.com\/x?a=1\u0026b=2");
+        let expected = kept.replace('$', "http://proxy/v/a/x?a=1&b=2");
+        for step in [1, 2, 7, 4_096] {
+            assert_eq!(String::from_utf8(streamed(coding, sent.as_bytes(), step)).unwrap(), expected);
+        }
+        let whole = Rewriter::whole(links(), coding, &encoded(coding, sent.as_bytes()));
+        let whole = whole.map(|whole| coding.decode(&whole, 1 << 20).unwrap().into_owned());
+        assert_eq!(whole, page.contains('$').then(|| expected.into_bytes()));
+    }
+}
+
+#[test]
+fn a_string_too_long_for_a_link_passes() {
+    let page = format!(r#"{{"next": "https://api.example.com/{}"}}"#, "x".repeat(2 * HELD_BYTES_MAX));
+    assert_eq!(streamed(Coding::Identity, page.as_bytes(), 1_000), page.as_bytes());
+}
+
+#[test]
+fn a_compressed_answer_that_is_cut_fails() {
+    let data = encoded(Coding::Gzip, PAGES[0].as_bytes());
+    let mut rewriter = Rewriter::new(links(), Coding::Gzip);
+    rewriter.feed(&data[..data.len() - 12]).unwrap();
+    assert!(rewriter.finish().is_err());
+}
+
+proptest! {
+    #[test]
+    fn what_has_no_link_to_the_vendor_stays(text in r#"("next"|"link"|[\[\]{}:,"\\ aé]){0,60}"#, step in 1..20_usize) {
+        prop_assert_eq!(streamed(Coding::Identity, text.as_bytes(), step), text.as_bytes());
+    }
+}

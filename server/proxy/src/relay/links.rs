@@ -1,0 +1,103 @@
+//! Links to the vendor become links to the proxy. Otherwise the second page of a list would be fetched without a permit.
+
+use http::{HeaderMap, HeaderValue, Uri, header, uri::Scheme};
+use tollgate_vendors::route::Origin;
+
+pub struct Links {
+    origin: Origin,
+    /// The URL of the upstream at the proxy, and its path.
+    base_url: String,
+    prefix: String,
+}
+
+impl Links {
+    pub fn new(origin: &Origin, base_url: &str, prefix: &str) -> Links {
+        Links { origin: origin.clone(), base_url: base_url.to_owned(), prefix: prefix.to_owned() }
+    }
+
+    pub fn host(&self) -> &str {
+        self.origin.authority().host()
+    }
+
+    /// The same link at the proxy, if it points to the origin.
+    pub fn absolute(&self, link: &str) -> Option<String> {
+        let host_at = link.find("://")? + 3;
+        let (origin, rest) =
+            link.split_at(link[host_at..].find(['/', '?', '#']).map_or(link.len(), |at| host_at + at));
+        let origin: Uri = origin.parse().ok()?;
+        let port =
+            |port: Option<u16>| port.unwrap_or(if *self.origin.scheme() == Scheme::HTTPS { 443 } else { 80 });
+        let is_same = origin.scheme() == Some(self.origin.scheme())
+            && origin.host()?.eq_ignore_ascii_case(self.host())
+            && port(origin.port_u16()) == port(self.origin.authority().port_u16());
+        is_same.then(|| format!("{}{rest}", self.base_url))
+    }
+
+    /// The same for a link in a header, which the caller resolves against the URL that it called.
+    fn reference(&self, link: &str) -> Option<String> {
+        match link {
+            _ if link.starts_with("//") => self.absolute(&format!("{}:{link}", self.origin.scheme())),
+            _ if link.starts_with('/') => Some(format!("{}{link}", self.prefix)),
+            _ => self.absolute(link),
+        }
+    }
+
+    /// `<URL>; rel="next", <URL>; rel="last"`
+    fn list(&self, links: &str) -> String {
+        let mut parts = links.split('<');
+        let first = parts.next().unwrap_or_default().to_owned();
+        parts.fold(first, |list, part| {
+            let rewritten = part
+                .split_once('>')
+                .and_then(|(link, rest)| Some(format!("{}>{rest}", self.reference(link)?)));
+            list + "<" + rewritten.as_deref().unwrap_or(part)
+        })
+    }
+
+    pub fn rewrite_headers(&self, headers: &mut HeaderMap) {
+        for (name, value) in headers {
+            let rewritten = match *name {
+                header::LOCATION | header::CONTENT_LOCATION => {
+                    value.to_str().ok().and_then(|link| self.reference(link))
+                }
+                header::LINK => value.to_str().ok().map(|links| self.list(links)),
+                _ => None,
+            };
+            if let Some(rewritten) = rewritten.and_then(|text| HeaderValue::try_from(text).ok()) {
+                *value = rewritten;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub fn links() -> Links {
+        Links::new(&"https://api.example.com".parse().unwrap(), "http://proxy/v/a", "/v/a")
+    }
+
+    #[test]
+    fn only_links_to_the_origin_change() {
+        for (link, expected) in [
+            ("https://api.example.com/x?page=2", Some("http://proxy/v/a/x?page=2")),
+            ("https://API.example.com:443?page=2", Some("http://proxy/v/a?page=2")),
+            ("//api.example.com/x", Some("http://proxy/v/a/x")),
+            ("/x", Some("/v/a/x")),
+            ("x?to=https://api.example.com/", None),
+            ("https://api.example.com.other.example/x", None),
+            ("https://api.example.com@other.example/x", None),
+            ("https://api.example.com:8443/x", None),
+            ("http://api.example.com/x", None),
+        ] {
+            assert_eq!(links().reference(link).as_deref(), expected, "{link}");
+        }
+        assert_eq!(
+            links().list(
+                r#"<https://api.example.com/x?a=1,2>; rel="next", <https://docs.example/>; rel="help""#
+            ),
+            r#"<http://proxy/v/a/x?a=1,2>; rel="next", <https://docs.example/>; rel="help""#
+        );
+    }
+}

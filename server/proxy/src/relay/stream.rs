@@ -1,0 +1,92 @@
+//! An answer that is still coming. A task of its own moves it, so that a caller that stops reading cannot keep a slot.
+
+use std::{future::pending, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use tokio::{sync::mpsc, time::timeout};
+use tollgate_client::Outcome;
+
+use super::json::Rewriter;
+use crate::{
+    BoxError,
+    body::{Body, Buffered},
+    llm::Meter,
+    turn::Ticket,
+};
+
+/// How long a caller may read nothing.
+const CALLER_PATIENCE: Duration = Duration::from_secs(60);
+
+/// `None` is the end of a complete body. A channel that closes without it means that the body broke off.
+type Frames = mpsc::Sender<Option<Frame<Bytes>>>;
+
+pub struct Stream {
+    pub body: Buffered,
+    pub ticket: Option<Box<Ticket>>,
+    pub meter: Option<Meter>,
+    pub rewriter: Option<Rewriter>,
+}
+
+impl Stream {
+    pub fn start(mut self) -> Body {
+        let (frames, received) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let is_complete = self.pump(&frames).await.is_some();
+            if let Some(ticket) = self.ticket {
+                let outcome = if is_complete || frames.is_closed() { Outcome::Ok } else { Outcome::Unknown };
+                ticket.end(outcome, |release| Meter::settle(self.meter, release));
+            }
+            if is_complete {
+                send(&frames, None).await;
+            }
+        });
+        let frames = stream::try_unfold(received, |mut received| async move {
+            let frame = received.recv().await.ok_or("the vendor's answer broke off")?;
+            Ok::<_, BoxError>(frame.map(|frame| (frame, received)))
+        });
+        StreamBody::new(frames).boxed_unsync()
+    }
+
+    /// `None` if either side broke off.
+    async fn pump(&mut self, frames: &Frames) -> Option<()> {
+        let Stream { body, ticket, meter, rewriter } = self;
+        let trailers = loop {
+            let lost = async {
+                match &*ticket {
+                    Some(ticket) => ticket.lost().await,
+                    None => pending().await,
+                }
+            };
+            let frame = tokio::select! {
+                biased;
+                () = lost => return None,
+                frame = body.frame() => frame.transpose().ok()?,
+                () = frames.closed() => return None,
+            };
+            let mut data = match frame.map(Frame::into_data) {
+                Some(Ok(data)) => data,
+                Some(Err(trailers)) => break Some(trailers),
+                None => break None,
+            };
+            meter.iter_mut().for_each(|meter| meter.feed(&data));
+            if let Some(rewriter) = rewriter {
+                data = rewriter.feed(&data).ok()?.into();
+            }
+            send(frames, Some(Frame::data(data))).await?;
+        };
+        if let Some(rewriter) = rewriter {
+            send(frames, Some(Frame::data(rewriter.finish().ok()?.into()))).await?;
+        }
+        match trailers {
+            Some(trailers) => send(frames, Some(trailers)).await,
+            None => Some(()),
+        }
+    }
+}
+
+async fn send(frames: &Frames, frame: Option<Frame<Bytes>>) -> Option<()> {
+    timeout(CALLER_PATIENCE, frames.send(frame)).await.ok()?.ok()
+}

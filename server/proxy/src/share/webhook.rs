@@ -1,0 +1,127 @@
+//! Webhooks that say that records have changed: HubSpot's events, and Salesforce's outbound messages.
+//!
+//! A webhook drops the answers about its records, and all lists and searches, because those may contain them.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
+use http_body_util::BodyExt;
+use percent_encoding::percent_decode_str;
+use ring::hmac;
+use serde_json::Value;
+use subtle::ConstantTimeEq;
+use tokio::time::Instant;
+
+use super::key;
+use crate::{
+    body::{Body, Buffered},
+    call::{headers::text, public_url},
+    refusal::Refusal,
+    unix_time,
+    upstream::Upstream,
+};
+
+/// Followed by an upstream's path.
+pub const WEBHOOKS: &str = "/_webhooks";
+
+/// Both vendors send up to 100 records in one message.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// With more records, it is cheaper to drop everything.
+const RECORDS_MAX: usize = 500;
+
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// HubSpot says to refuse older signatures.
+const SIGNATURE_SECONDS_MAX: u64 = 300;
+
+const ID_FIELDS: [&str; 6] =
+    ["objectId", "fromObjectId", "toObjectId", "primaryObjectId", "newObjectId", "mergedObjectIds"];
+
+/// Salesforce sends a message again until it gets this.
+const ACKNOWLEDGEMENT: &str = r#"<soapenv:Envelope xmlns:soapenv="http://schemas.xmlsoap.org/soap/envelope/"><soapenv:Body><notificationsResponse xmlns="http://soap.sforce.com/2005/09/outbound"><Ack>true</Ack></notificationsResponse></soapenv:Body></soapenv:Envelope>"#;
+
+pub async fn accept_webhook(upstream: &Upstream, request: Request<Body>) -> Result<Response<Body>, Refusal> {
+    let unknown = |message| Refusal::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", message);
+    let secret = upstream.webhook_secret.as_ref().filter(|_| request.method() == Method::POST);
+    let secret = secret
+        .ok_or_else(|| unknown("webhooks are POSTs, and need the upstream's `webhook_secret_file`"))?
+        .current();
+    let (head, body) = request.into_parts();
+    let body = Buffered::read(body, BODY_BYTES_MAX, Instant::now() + PATIENCE, PATIENCE).await;
+    let body = body.ok().and_then(|body| body.whole().cloned());
+    let body =
+        body.ok_or_else(|| Refusal::invalid("a webhook must have up to 1 MiB, and arrive within 10 s"))?;
+    if !shows_secret(&head, &secret) && !is_signed(upstream, &head, &body, &secret) {
+        return Err(unknown(
+            "the webhook has neither a valid X-HubSpot-Signature-v3 nor the right `?secret=`",
+        ));
+    }
+
+    let is_xml = body.trim_ascii_start().starts_with(b"<");
+    let ids = if is_xml { ids_in_xml(&String::from_utf8_lossy(&body)) } else { ids_in_json(&body) };
+    let ids =
+        ids.ok_or_else(|| Refusal::invalid("the webhook names no record in HubSpot's or Salesforce's form"))?;
+    let mut prefixes: BTreeSet<_> =
+        ids.iter().map(|id| key::of_record(id)).chain([key::LISTS.to_owned()]).collect();
+    if prefixes.len() > RECORDS_MAX {
+        prefixes = ["http/".to_owned()].into();
+    }
+    upstream.flights.note_write();
+    let client = &upstream.context.client;
+    let dropped =
+        try_join_all(prefixes.iter().map(|prefix| client.invalidate_results(upstream.resource(), prefix)))
+            .await?;
+
+    let (media_type, text) = match is_xml {
+        true => ("text/xml", ACKNOWLEDGEMENT.to_owned()),
+        false => ("application/json", format!("{{\"dropped\": {}}}\n", dropped.iter().sum::<u64>())),
+    };
+    let mut response = Response::new(Buffered::from(Bytes::from(text)).boxed_unsync());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    Ok(response)
+}
+
+/// Salesforce signs nothing, so its secret is a part of the URL.
+fn shows_secret(head: &Parts, secret: &str) -> bool {
+    let mut query = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
+    query.any(|(name, value)| name == "secret" && bool::from(value.as_bytes().ct_eq(secret.as_bytes())))
+}
+
+/// HubSpot signs the method, the URL, the body and the time with the app's client secret.
+fn is_signed(upstream: &Upstream, head: &Parts, body: &[u8], secret: &str) -> bool {
+    let verified = || {
+        let signature = STANDARD.decode(text(&head.headers, "x-hubspot-signature-v3")?).ok()?;
+        let time = text(&head.headers, "x-hubspot-request-timestamp")?;
+        time.parse::<u64>()
+            .ok()
+            .filter(|millis| (millis / 1_000).abs_diff(unix_time()) <= SIGNATURE_SECONDS_MAX)?;
+        let url = public_url(upstream, head)
+            + &percent_decode_str(head.uri.path_and_query()?.as_str()).decode_utf8_lossy();
+        let signed = [b"POST", url.as_bytes(), body, time.as_bytes()].concat();
+        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), &signed, &signature).ok()
+    };
+    verified().is_some()
+}
+
+fn ids_in_json(body: &[u8]) -> Option<Vec<String>> {
+    fn each(value: &Value) -> &[Value] {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    }
+    let events: Value = serde_json::from_slice(body).ok()?;
+    let values =
+        each(&events).iter().flat_map(|event| ID_FIELDS.iter().flat_map(move |field| each(&event[field])));
+    some(values.map(|id| id.as_str().map_or_else(|| id.to_string(), str::to_owned)))
+}
+
+/// The records are `<sf:Id>…</sf:Id>`. An `<Id>` without a prefix is that of the notification.
+fn ids_in_xml(body: &str) -> Option<Vec<String>> {
+    some(body.split(":Id>").skip(1).filter_map(|rest| Some(rest.split('<').next()?.trim().to_owned())))
+}
+
+fn some(texts: impl Iterator<Item = String>) -> Option<Vec<String>> {
+    Some(texts.filter(|text| key::is_id(text)).collect::<Vec<_>>()).filter(|ids| !ids.is_empty())
+}

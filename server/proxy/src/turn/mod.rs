@@ -1,0 +1,102 @@
+//! Waits for a call's turn.
+//!
+//! The proxy first asks without waiting. If the denial shows that the turn cannot come in time, the caller learns that at once.
+//! Otherwise the request enters the cluster's queue.
+
+mod lanes;
+mod outlook;
+mod ticket;
+mod waiters;
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tollgate_client::{Acquire, Coalesced, Denial, Error, SharedResult};
+
+pub use self::{lanes::Lanes, ticket::Ticket, waiters::Waiters};
+use crate::{call::Call, refusal::Refusal};
+
+/// The least time that the cluster gets for a decision, also from a caller that will not wait: longer than a failover.
+const DECISION_TIME: Duration = Duration::from_secs(2);
+
+pub enum Turn {
+    /// Call the vendor.
+    Granted(Box<Ticket>),
+    /// The cache has the answer.
+    Cached(SharedResult),
+}
+
+pub async fn wait(call: &mut Call) -> Result<Turn, Refusal> {
+    let began = Instant::now();
+    let turn = ask(call).await;
+    call.summary.waited += began.elapsed();
+    turn
+}
+
+async fn ask(call: &mut Call) -> Result<Turn, Refusal> {
+    let upstream = call.upstream.clone();
+    if let Some(prefetch) = Lanes::find(call) {
+        match prefetch.take().await {
+            Ok(permit) => return Ok(Turn::Granted(Ticket::prefetched(call, permit))),
+            Err(_) => upstream.lanes.close(&call.labels),
+        }
+    }
+    let at_once = request(call).deadline(call.wait_left().max(DECISION_TIME));
+    let decision = match decide(call, at_once).await {
+        Err(Error::Denied(denial)) => queue(call, &denial).await?,
+        decision => decision?,
+    };
+    upstream.waiters.served();
+    Ok(match decision {
+        Coalesced::Permit(permit) => {
+            Lanes::note(call, &permit, |call| request(call).deadline(DECISION_TIME));
+            Turn::Granted(Ticket::single(call, permit))
+        }
+        Coalesced::Result(result) => Turn::Cached(result),
+    })
+}
+
+async fn queue(call: &mut Call, denial: &Denial) -> Result<Coalesced, Refusal> {
+    let upstream = call.upstream.clone();
+    let place = upstream.waiters.enter(&call.labels);
+    let Some(earliest) = outlook::earliest_turn(&call.definition, denial, place.ahead) else {
+        upstream.waiters.refused(Duration::MAX);
+        return Err(Error::Denied(Box::new(denial.clone())).into());
+    };
+    if earliest >= call.wait_left() {
+        upstream.waiters.refused(earliest);
+        let mut denial = denial.clone();
+        let retry_after = earliest.max(denial.retry_after.unwrap_or_default());
+        denial.retry_after = Some(retry_after);
+        return Err(Refusal::limited(
+            format!("{denial}, which is longer than this call may wait"),
+            retry_after,
+        ));
+    }
+    let waiting = decide(call, request(call).wait_up_to(call.wait_left()).deadline(DECISION_TIME));
+    match upstream.context.closing.run_until_cancelled(waiting).await {
+        Some(decision) => Ok(decision?),
+        None => Err(Refusal::unavailable("SHUTTING_DOWN", "this proxy is stopping; call again")),
+    }
+}
+
+fn decide(call: &Call, request: Acquire) -> impl Future<Output = Result<Coalesced, Error>> + use<> {
+    let key = call.sharing.cache_key().map(str::to_owned);
+    async move {
+        match key {
+            Some(key) => request.coalesce(key).await,
+            None => request.await.map(Coalesced::Permit),
+        }
+    }
+}
+
+fn request(call: &Call) -> Acquire {
+    let labels = &call.labels;
+    let mut request = call.upstream.context.client.acquire(call.upstream.resource());
+    request = request.operation(&labels.operation).consumer(&labels.consumer).subject(&labels.subject);
+    request = request.key(&labels.key).priority(labels.priority);
+    if let Some(cost) = labels.cost {
+        request = request.cost(cost);
+    }
+    call.amounts.iter().fold(request, |request, (dimension, amount)| request.amount(dimension, *amount))
+}

@@ -1,0 +1,46 @@
+//! When a turn can come at the earliest. This is a lower bound: it knows only the calls that wait in this proxy, so a call that it
+//! lets wait may still be refused in the end.
+
+use std::time::Duration;
+
+use tollgate_client::{
+    Denial, DenialReason, Scope,
+    v1::{Limit, limit::Kind},
+};
+
+use crate::definition::Definition;
+
+/// For a request that got this denial, behind so many equal ones. `None` if only an operator can help.
+pub fn earliest_turn(definition: &Definition, denial: &Denial, ahead: u64) -> Option<Duration> {
+    // Slots and calls under way can end at any moment. Their `retry_after` is the end of a lease.
+    if denial.reason == DenialReason::CallUnderWay || definition.counts_slots(&denial.limit) {
+        let rates = denial.exhausted.iter().filter(|exhausted| !definition.counts_slots(&exhausted.limit));
+        return Some(rates.filter_map(|exhausted| exhausted.retry_after).max().unwrap_or_default());
+    }
+    let first = match denial.reason {
+        DenialReason::OthersWait => Duration::ZERO,
+        _ => denial.retry_after?,
+    };
+    let is_one_counter = |limit: &&Limit| limit.scope() != Scope::Key || definition.0.keys.len() < 2;
+    let limit =
+        definition.limit(&denial.limit).filter(|limit| limit.dimension.is_empty()).filter(is_one_counter);
+    let cost = denial
+        .exhausted
+        .iter()
+        .find(|exhausted| exhausted.limit == denial.limit)
+        .map_or(1, |it| it.requested);
+    let queue = limit.and_then(|limit| time_to_grant(limit, ahead.saturating_mul(cost)));
+    Some(first.saturating_add(queue.unwrap_or_default()))
+}
+
+/// How long an exhausted limit needs for so many units, from the moment at which it has room again.
+fn time_to_grant(limit: &Limit, units: u64) -> Option<Duration> {
+    let (periods, period) = match limit.kind.as_ref()? {
+        Kind::TokenBucket(bucket) => (units as f64 / bucket.refill_amount as f64, bucket.refill_period),
+        Kind::LeakyBucket(bucket) => (units as f64 / bucket.amount as f64, bucket.period),
+        Kind::FixedWindow(window) => (units.checked_div(window.amount)? as f64, window.period),
+        Kind::SlidingWindow(window) => (units.checked_div(window.amount)? as f64, window.period),
+        Kind::Concurrency(_) => return None,
+    };
+    Duration::try_from_secs_f64(Duration::try_from(period?).ok()?.as_secs_f64() * periods).ok()
+}

@@ -1,0 +1,106 @@
+//! One resource and its vendor, with all that the calls to it have in common.
+
+use std::{path::Path, sync::Arc};
+
+use tokio::sync::Semaphore;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_util::sync::CancellationToken;
+use tollgate_client::Client;
+use tollgate_vendors::{
+    preset::{Preset, Presets},
+    route::Origin,
+};
+
+use crate::{
+    call::Tokens,
+    config::{Settings, UpstreamConfig},
+    definition::{Definition, LiveDefinition},
+    llm::Outputs,
+    secret::Secret,
+    share::{Disk, Flights},
+    turn::{Lanes, Waiters},
+    vendor::{Credentials, Pool},
+    watch::{Counts, Metrics},
+};
+
+/// Gives the TLS settings that accept the authorities in a file, or those of the system.
+pub type Trust<'a> = &'a mut dyn FnMut(Option<&Path>) -> Result<Arc<ClientConfig>, String>;
+
+/// What all upstreams share.
+pub struct Context {
+    pub settings: Settings,
+    pub client: Client,
+    pub presets: Presets,
+    pub tokens: Tokens,
+    /// Only if a route has a cache.
+    pub disk: Option<Arc<Disk>>,
+    /// The bytes of requests that may be held in memory.
+    pub memory: Arc<Semaphore>,
+    /// Ends all waits for a turn.
+    pub closing: CancellationToken,
+    pub metrics: Metrics,
+}
+
+pub struct Upstream {
+    pub context: Arc<Context>,
+    pub config: UpstreamConfig,
+    /// What the paths of its calls begin with, such as `/hubspot/acme`. Empty at the root.
+    pub prefix: String,
+    pub origin: Origin,
+    pub pool: Arc<Pool>,
+    pub credentials: Credentials,
+    pub webhook_secret: Option<Secret>,
+    pub definition: LiveDefinition,
+    pub waiters: Waiters,
+    pub lanes: Lanes,
+    pub flights: Flights,
+    pub outputs: Outputs,
+    pub counts: Counts,
+}
+
+impl Upstream {
+    pub fn new(context: Arc<Context>, config: UpstreamConfig, trust: Trust<'_>) -> Result<Upstream, String> {
+        let name = config.preset_name();
+        let preset = context.presets.iter().find(|preset| preset.vendor == name);
+        if preset.is_none() && config.preset.is_some() {
+            return Err(format!("preset: there is no preset `{name}`; `tollgate preset list` shows them"));
+        }
+        let origin = config.origin.clone().or_else(|| preset?.origin.clone()).ok_or_else(|| {
+            format!("no preset knows its origin: name it, as in {}=https://api.example.com", config.resource)
+        })?;
+        let path = config.path.as_ref().unwrap_or(&config.resource);
+        Ok(Upstream {
+            prefix: if path.is_empty() { String::new() } else { format!("/{path}") },
+            pool: Arc::new(Pool::new(&origin, &config, trust)?),
+            credentials: Credentials::open(&config)?,
+            webhook_secret: config.webhook_secret_file.as_deref().map(Secret::open).transpose()?,
+            definition: LiveDefinition::default(),
+            waiters: Waiters::default(),
+            lanes: Lanes::default(),
+            flights: Flights::default(),
+            outputs: Outputs::default(),
+            counts: context.metrics.of(&config.resource),
+            origin,
+            config,
+            context,
+        })
+    }
+
+    pub fn resource(&self) -> &str {
+        &self.config.resource
+    }
+
+    /// The preset that the configuration names, else the resource's, else the one that the resource's name begins with.
+    pub fn preset(&self, definition: &Definition) -> Option<&Preset> {
+        let name = self.config.preset.as_deref().or(definition.vendor()).unwrap_or(self.config.preset_name());
+        self.context.presets.iter().find(|preset| preset.vendor == name)
+    }
+
+    /// Reads the definition and the secrets again, and closes idle connections.
+    pub async fn refresh(&self) {
+        // It logs its failures.
+        let _ = self.definition.read(&self.context.client, self.resource()).await;
+        self.credentials.secrets().chain(&self.webhook_secret).for_each(Secret::reload);
+        self.pool.close_idle();
+    }
+}

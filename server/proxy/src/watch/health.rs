@@ -1,0 +1,57 @@
+//! Whether the proxy can work, and whether calls get through.
+
+use std::time::Duration;
+
+use tollgate_definitions::duration;
+
+use crate::{proxy::Proxy, upstream::Upstream};
+
+/// An upstream is stalled if a call has waited this long, or if the last call's turn is this far away.
+const STALLED: Duration = Duration::from_secs(60);
+
+impl Proxy {
+    /// Fails if no upstream can be served. A long queue is no reason: every other proxy has the same one.
+    pub fn readiness(&self) -> Result<(), String> {
+        let problems: Option<Vec<_>> =
+            self.upstreams.values().map(|upstream| upstream.definition.problem()).collect();
+        problems.and_then(|problems| problems.into_iter().next()).map_or(Ok(()), Err)
+    }
+
+    /// Whether calls to all upstreams get through, and a line about each.
+    pub fn health(&self) -> (bool, String) {
+        self.upstreams.values().fold((true, String::new()), |(all_work, text), upstream| {
+            let state = state(upstream);
+            let line =
+                format!("{}: {}\n", upstream.resource(), state.as_ref().unwrap_or_else(|problem| problem));
+            (all_work && state.is_ok(), text + &line)
+        })
+    }
+
+    /// Sets the gauges. Call it before each scrape.
+    pub fn update_metrics(&self) {
+        for upstream in self.upstreams.values() {
+            let backlog = upstream.waiters.backlog();
+            upstream.counts.waiting.set(backlog.waiting as i64);
+            upstream.counts.longest_wait.set(backlog.longest_wait.as_secs_f64());
+            upstream.counts.healthy.set(state(upstream).is_ok().into());
+        }
+    }
+}
+
+fn state(upstream: &Upstream) -> Result<String, String> {
+    if let Some(problem) = upstream.definition.problem() {
+        return Err(problem);
+    }
+    let backlog = upstream.waiters.backlog();
+    let seconds = |time: Duration| duration::format(Duration::from_secs(time.as_secs()));
+    let queue = format!("{} waiting, the longest for {}", backlog.waiting, seconds(backlog.longest_wait));
+    if backlog.blocked_for > Duration::MAX / 2 {
+        Err(format!("stalled: the last call was refused until an operator acts; {queue}"))
+    } else if backlog.blocked_for >= STALLED {
+        Err(format!("stalled: the next turn is {} away; {queue}", seconds(backlog.blocked_for)))
+    } else if backlog.longest_wait >= STALLED {
+        Err(format!("stalled: {queue}"))
+    } else {
+        Ok(format!("working: {queue}"))
+    }
+}

@@ -1,0 +1,108 @@
+//! The proxy's metrics. Their only labels are the resource and fixed words, so no caller can add a series.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use prometheus_client::{
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::{Metric, Registry},
+};
+
+type ByResource<M> = Family<[(&'static str, String); 1], M, fn() -> M>;
+type Calls = Family<(Resource, [(&'static str, &'static str); 2]), Counter>;
+type Resource = [(&'static str, String); 1];
+
+pub struct Metrics {
+    calls: Calls,
+    wait_seconds: ByResource<Histogram>,
+    vendor_seconds: ByResource<Histogram>,
+    waiting: ByResource<Gauge>,
+    longest_wait: ByResource<Gauge<f64, AtomicU64>>,
+    healthy: ByResource<Gauge>,
+    pub cache_bytes: Gauge,
+}
+
+/// The metrics of one upstream.
+pub struct Counts {
+    resource: Resource,
+    calls: Calls,
+    /// The calls since the last report to the cluster, and those of them that the vendor never saw.
+    recent: [AtomicU64; 2],
+    pub wait_seconds: Histogram,
+    pub vendor_seconds: Histogram,
+    pub waiting: Gauge,
+    pub longest_wait: Gauge<f64, AtomicU64>,
+    pub healthy: Gauge,
+}
+
+impl Metrics {
+    pub fn register(registry: &mut Registry) -> Metrics {
+        fn add<M: Metric + Clone>(registry: &mut Registry, name: &str, help: &str, metric: M) -> M {
+            registry.register(format!("tollgate_proxy_{name}"), help, metric.clone());
+            metric
+        }
+        let times =
+            || ByResource::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 4.0, 12)));
+        Metrics {
+            calls: add(
+                registry,
+                "calls",
+                "Calls, by the source of their answer and its status",
+                Calls::default(),
+            ),
+            wait_seconds: add(registry, "wait_seconds", "How long calls waited for their turn", times()),
+            vendor_seconds: add(
+                registry,
+                "vendor_seconds",
+                "How long the vendor took to begin its answer",
+                times(),
+            ),
+            waiting: add(registry, "waiting", "Calls that wait for their turn", Family::default()),
+            longest_wait: add(
+                registry,
+                "longest_wait_seconds",
+                "How long the oldest of them has waited",
+                Family::default(),
+            ),
+            healthy: add(registry, "healthy", "1 if calls get through, as /healthz says", Family::default()),
+            cache_bytes: add(
+                registry,
+                "cache_bytes",
+                "The size of the answers on the disk",
+                Gauge::default(),
+            ),
+        }
+    }
+
+    pub fn of(&self, resource: &str) -> Counts {
+        let resource = [("resource", resource.to_owned())];
+        Counts {
+            calls: self.calls.clone(),
+            recent: Default::default(),
+            wait_seconds: self.wait_seconds.get_or_create_owned(&resource),
+            vendor_seconds: self.vendor_seconds.get_or_create_owned(&resource),
+            waiting: self.waiting.get_or_create_owned(&resource),
+            longest_wait: self.longest_wait.get_or_create_owned(&resource),
+            healthy: self.healthy.get_or_create_owned(&resource),
+            resource,
+        }
+    }
+}
+
+impl Counts {
+    pub fn count(&self, source: &'static str, status: &'static str, is_saved: bool) {
+        self.calls.get_or_create(&(self.resource.clone(), [("source", source), ("status", status)])).inc();
+        self.recent[0].fetch_add(1, Relaxed);
+        self.recent[1].fetch_add(is_saved.into(), Relaxed);
+    }
+
+    /// The calls since this was last asked, and those of them that shared an answer.
+    pub fn take_recent(&self) -> (u64, u64) {
+        let [calls, saved] = self.recent.each_ref().map(|count| count.swap(0, Relaxed));
+        (calls, saved.min(calls))
+    }
+}

@@ -1,0 +1,33 @@
+//! The proxy of `tollgate dev`. It runs in this process, for the sample resources whose presets know an origin.
+
+use clap::Parser;
+use tollgate_client::Client;
+use tollgate_vendors::preset::Presets;
+
+use super::{Layout, hints::DEFAULT_PORT};
+use crate::proxy::{Flags, ProxyServer};
+
+/// The proxy, and a line about it. The nodes are of use without it, so a port that is taken is no error.
+pub fn start(layout: &Layout, client: &Client, samples: &[String]) -> (Option<ProxyServer>, String) {
+    let presets = Presets::embedded();
+    let has_origin = |name: &&String| {
+        presets.iter().any(|preset| preset.origin.is_some() && name.split('/').next() == Some(&preset.vendor))
+    };
+    let resources: Vec<&str> = samples.iter().filter(has_origin).map(String::as_str).collect();
+    // Other clusters on this machine may begin 30 ports higher, so these two lie among the first node's ten.
+    let port = if layout.base_port == DEFAULT_PORT { 7680 } else { layout.base_port + 5 };
+    let ports = [format!("--listen=127.0.0.1:{port}"), format!("--listen-http=127.0.0.1:{}", port + 2)];
+    let flags = Flags::try_parse_from(["proxy", &ports[0], &ports[1]].iter().chain(&resources));
+    let started = flags.map_err(|error| error.to_string());
+    match started.and_then(|flags| ProxyServer::start(&flags, client.clone(), presets.clone())) {
+        Ok(proxy) => {
+            let paths = proxy
+                .proxy
+                .upstreams()
+                .map(|(path, origin)| format!("http://{}{path}/ for {origin}/", proxy.address));
+            let line = format!("Proxy: {}", paths.collect::<Vec<_>>().join(", "));
+            (Some(proxy), line)
+        }
+        Err(problem) => (None, format!("No proxy: {problem}")),
+    }
+}

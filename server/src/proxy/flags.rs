@@ -1,0 +1,171 @@
+//! The command line of `tollgate proxy`. Upstreams come from arguments and a file; all else is a flag.
+
+use std::{env, fs, net::SocketAddr, path::PathBuf};
+
+use tollgate_cli::OwnPresets;
+use tollgate_definitions::{text, toml_reader::Fault};
+use tollgate_proxy::{Settings, UpstreamConfig, read_upstreams};
+use tollgate_vendors::route::Origin;
+
+use crate::{
+    config::{LogFormat, Pause, Size, log_filter},
+    tls::{ClientCertificates, PortTls},
+    traces::{TracesSettings, settings},
+};
+
+const TLS_KEYS: &str = "certificate=FILE,key=FILE[,authorities=FILE,client_certificates=required]";
+
+/// The flags and environment variables of `tollgate proxy`.
+#[derive(Debug, clap::Parser)]
+pub struct Flags {
+    /// A resource, such as `hubspot/acme`. Calls to /RESOURCE/PATH go to PATH at the origin that its preset knows, or that you name.
+    #[arg(value_name = "RESOURCE[=ORIGIN]")]
+    pub upstreams: Vec<UpstreamConfig>,
+
+    /// A file (TOML) with more upstreams, and their credentials, routes and caches.
+    #[arg(long, env = "TOLLGATE_PROXY_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
+
+    /// Allow origins with loopback, private and link-local addresses.
+    #[arg(long)]
+    pub allow_private: bool,
+
+    /// Where to listen for callers.
+    #[arg(long, env = "TOLLGATE_PROXY_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:7680")]
+    pub listen: SocketAddr,
+
+    /// Where to serve metrics and health [default: the same address, two ports higher].
+    #[arg(long, env = "TOLLGATE_PROXY_LISTEN_HTTP", value_name = "IP:PORT")]
+    pub listen_http: Option<SocketAddr>,
+
+    /// The longest that a call waits for its turn, up to 1h.
+    #[arg(long, env = "TOLLGATE_PROXY_MAX_WAIT", value_name = "DURATION", default_value = "60s")]
+    pub max_wait: Pause,
+
+    /// How long a vendor may be silent, before its answer or within it.
+    #[arg(long, env = "TOLLGATE_PROXY_VENDOR_TIMEOUT", value_name = "DURATION", default_value = "10m")]
+    pub vendor_timeout: Pause,
+
+    /// Serve only callers that present a token of the cluster.
+    #[arg(long, env = "TOLLGATE_PROXY_REQUIRE_TOKENS")]
+    pub require_tokens: bool,
+
+    /// Serve callers over TLS, with these files (PEM).
+    #[arg(long, env = "TOLLGATE_PROXY_TLS", value_name = TLS_KEYS)]
+    pub tls: Option<PortTls>,
+
+    /// Serve metrics and health over TLS.
+    #[arg(long, env = "TOLLGATE_PROXY_TLS_HTTP", value_name = TLS_KEYS)]
+    pub tls_http: Option<PortTls>,
+
+    /// Where callers reach the proxy, such as a load balancer's URL. Links in answers point there [default: the caller's Host].
+    #[arg(long, env = "TOLLGATE_PROXY_PUBLIC_URL", value_name = "URL")]
+    pub public_url: Option<Origin>,
+
+    /// A public host name by which callers without a token reach the proxy. Repeat for each.
+    #[arg(long = "allowed-host", env = "TOLLGATE_ALLOWED_HOSTS", value_delimiter = ',', value_name = "NAME")]
+    pub allowed_hosts: Vec<String>,
+
+    /// Where cached answers over 16 KiB lie [default: ~/.cache/tollgate/proxy-PORT].
+    #[arg(long, env = "TOLLGATE_PROXY_CACHE_DIR", value_name = "DIR")]
+    pub cache_dir: Option<PathBuf>,
+
+    /// How much may lie there.
+    #[arg(long, env = "TOLLGATE_PROXY_CACHE_SIZE", value_name = "SIZE", default_value = "1GiB")]
+    pub cache_size: Size,
+
+    /// After SIGTERM, keep serving for this long while /readyz fails [default: 5s, or 0s on loopback].
+    #[arg(long, env = "TOLLGATE_DRAIN", value_name = "DURATION")]
+    pub drain: Option<Pause>,
+
+    /// The user's own presets.
+    #[command(flatten)]
+    pub own: OwnPresets,
+
+    /// The OpenTelemetry collector that receives traces, by OTLP over HTTP.
+    #[arg(long, env = "TOLLGATE_TRACES_ENDPOINT", value_name = "URL")]
+    pub traces_endpoint: Option<String>,
+
+    /// A file with headers for the collector, one `name=value` in each line.
+    #[arg(long, env = "TOLLGATE_TRACES_HEADERS_FILE", value_name = "FILE")]
+    pub traces_headers_file: Option<PathBuf>,
+
+    /// A file (PEM) with the CAs that verify the collector [default: the system's].
+    #[arg(long, env = "TOLLGATE_TRACES_AUTHORITIES", value_name = "FILE")]
+    pub traces_authorities: Option<PathBuf>,
+
+    /// error, warn, info, debug or trace. With `info,tollgate_proxy=debug`, each call gets a line.
+    #[arg(long, env = "TOLLGATE_LOG", value_name = "LEVEL", default_value = "info", value_parser = log_filter)]
+    pub log_level: String,
+
+    /// The form of log lines.
+    #[arg(long, env = "TOLLGATE_LOG_FORMAT", value_name = "FORM", value_enum, default_value = "human")]
+    pub log_format: LogFormat,
+}
+
+impl Flags {
+    pub(super) fn all_upstreams(&self) -> Result<Vec<UpstreamConfig>, String> {
+        let mut upstreams = self.upstreams.clone();
+        if let Some(file) = &self.config {
+            let lines = |faults: Vec<Fault>| {
+                faults
+                    .iter()
+                    .map(|fault| format!("{}: {fault}", file.display()))
+                    .collect::<Vec<_>>()
+                    .join("\n")
+            };
+            let bytes = fs::read(file).map_err(|error| format!("--config {}: {error}", file.display()))?;
+            let text = text::decode(bytes).map_err(|fault| lines(vec![fault]))?;
+            upstreams.extend(read_upstreams(&text).map_err(lines)?);
+        }
+        upstreams.iter_mut().for_each(|upstream| upstream.allow_private |= self.allow_private);
+        let needs_certificate =
+            |tls: &PortTls| tls.client_certificates == ClientCertificates::Required && !tls.plaintext;
+        let is_guarded = self.listen.ip().is_loopback()
+            || self.require_tokens
+            || self.tls.as_ref().is_some_and(needs_certificate);
+        match upstreams.iter().find(|upstream| !is_guarded && !upstream.credentials.is_empty()) {
+            Some(UpstreamConfig { resource, .. }) => Err(format!(
+                "anyone who reaches {} could use the credentials of {resource}: add --require-tokens",
+                self.listen
+            )),
+            None => Ok(upstreams),
+        }
+    }
+
+    pub(super) fn settings(&self, port: u16) -> Result<Settings, String> {
+        if self.max_wait > Pause::from_millis(3_600_000) {
+            return Err("--max-wait: must be 1h or less".to_owned());
+        }
+        if !(Pause::from_millis(1)..=Pause::from_millis(86_400_000)).contains(&self.vendor_timeout) {
+            return Err("--vendor-timeout: must be 1ms to 24h".to_owned());
+        }
+        let of_user = env::var_os("XDG_CACHE_HOME")
+            .map(PathBuf::from)
+            .or_else(|| Some(env::home_dir()?.join(".cache")));
+        let cache_dir = of_user.unwrap_or_default().join(format!("tollgate/proxy-{port}"));
+        Ok(Settings {
+            max_wait: self.max_wait.0,
+            vendor_timeout: self.vendor_timeout.0,
+            require_tokens: self.require_tokens,
+            public_url: self.public_url.clone(),
+            is_encrypted: self.tls.is_some(),
+            cache_dir: self.cache_dir.clone().unwrap_or(cache_dir),
+            cache_size: self.cache_size.0,
+        })
+    }
+
+    pub(super) fn traces(&self) -> Result<Option<TracesSettings>, String> {
+        let Some(endpoint) = self.traces_endpoint.as_deref().filter(|text| !text.is_empty()) else {
+            return Ok(None);
+        };
+        let headers = settings::headers(&env::var("TOLLGATE_TRACES_HEADERS").unwrap_or_default());
+        Ok(Some(TracesSettings {
+            endpoint: settings::endpoint(endpoint)
+                .map_err(|problem| format!("--traces-endpoint: {problem}"))?,
+            headers: headers.map_err(|problem| format!("TOLLGATE_TRACES_HEADERS: {problem}"))?,
+            headers_file: self.traces_headers_file.clone(),
+            authorities: self.traces_authorities.clone(),
+        }))
+    }
+}

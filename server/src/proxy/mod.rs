@@ -1,0 +1,162 @@
+//! Runs the proxy (crate `tollgate-proxy`) behind a node's ports: the same TLS, bounds, threads and traces.
+
+mod flags;
+mod services;
+
+use std::{
+    net::{SocketAddr, TcpListener},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use prometheus_client::{metrics::counter::Counter, registry::Registry};
+use tokio::time::sleep;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tollgate_client::Client;
+use tollgate_proxy::Proxy;
+use tollgate_vendors::preset::Presets;
+use tonic::service::Routes;
+use tracing::{info, warn};
+
+pub use self::flags::Flags;
+use crate::{
+    ports::{self, CLIENTS, WATCHERS},
+    server::Port,
+    threads::{self, ThreadPool},
+    tls::{self, LiveTls, PortTls, TlsMetrics, material::Callers},
+    traces::{Collector, Traces},
+};
+
+/// The default drain where a load balancer is likely.
+const DRAIN: Duration = Duration::from_secs(5);
+
+/// After the drain, how long calls may go on waiting for their turn.
+const WAITS_END_AFTER: Duration = Duration::from_secs(5);
+
+/// A proxy that serves. Dropping it cuts its calls off.
+pub struct ProxyServer {
+    /// Where it listens for callers.
+    pub address: SocketAddr,
+    /// Where it serves metrics and health.
+    pub http_address: SocketAddr,
+    /// What answers the calls.
+    pub proxy: Arc<Proxy>,
+    drain: Duration,
+    vendor_timeout: Duration,
+    draining: CancellationToken,
+    callers: Port,
+    _watchers: Port,
+    _tasks: Vec<AbortOnDropHandle<()>>,
+    _threads: ThreadPool,
+}
+
+impl ProxyServer {
+    /// Binds the ports and serves them. The error is for people.
+    pub fn start(flags: &Flags, client: Client, presets: Presets) -> Result<ProxyServer, String> {
+        let upstreams = flags.all_upstreams()?;
+        let (callers, address) = bind("--listen", flags.listen)?;
+        let next_port = if flags.listen.port() == 0 { 0 } else { address.port().saturating_add(2) };
+        let (watchers, http_address) =
+            bind("--listen-http", flags.listen_http.unwrap_or((address.ip(), next_port).into()))?;
+
+        let mut registry = Registry::default();
+        let trust = |authorities: Option<&Path>| {
+            tls::connector(authorities).map(|connector| connector.config().clone())
+        };
+        let proxy = Arc::new(Proxy::new(
+            flags.settings(address.port())?,
+            upstreams,
+            (client, presets),
+            trust,
+            &mut registry,
+        )?);
+        let (refused, tls_metrics) = (Counter::default(), TlsMetrics::default());
+        registry.register(
+            "tollgate_proxy_connections_refused",
+            "Connections refused: too many",
+            refused.clone(),
+        );
+        let ends = tls_metrics.certificate_ends.clone();
+        registry.register(
+            "tollgate_proxy_certificate_ends_at_seconds",
+            "When the certificate of a port ends, since 1970",
+            ends,
+        );
+
+        let mut tasks = Vec::new();
+        let mut encrypt = |flag, port, settings: &Option<PortTls>| {
+            let started = settings
+                .clone()
+                .map(|settings| LiveTls::start(port, settings, Callers::Clients, &tls_metrics));
+            let (live, task) = started.transpose().map_err(|error| format!("{flag}: {error}"))?.unzip();
+            tasks.extend(task);
+            Ok::<_, String>(live)
+        };
+        let tls = encrypt("--tls", CLIENTS.name, &flags.tls)?;
+        let tls_http = encrypt("--tls-http", WATCHERS.name, &flags.tls_http)?;
+        let name = format!("{}:{}", host_name(address), address.port());
+        let traces = match flags.traces()? {
+            Some(settings) => {
+                let collector = Collector::new(settings).map_err(|problem| format!("traces: {problem}"))?;
+                Traces::of_proxy(collector, &name).map_err(|error| error.to_string())?
+            }
+            None => Traces::default(),
+        };
+
+        let pool = ThreadPool::start(threads::default_count()).map_err(|error| error.to_string())?;
+        let (threads, draining) = (pool.threads(), CancellationToken::new());
+        let calls = services::calls(proxy.clone(), flags, traces);
+        let monitoring = Routes::from(services::monitoring(
+            proxy.clone(),
+            registry,
+            flags.require_tokens,
+            draining.clone(),
+        ));
+        let maintained = proxy.clone();
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(async move { maintained.maintain(name).await })));
+        Ok(ProxyServer {
+            callers: Port::serve_counting(CLIENTS, callers, tls, calls, threads, refused.clone()),
+            _watchers: Port::serve_counting(WATCHERS, watchers, tls_http, monitoring, threads, refused),
+            drain: flags
+                .drain
+                .map_or(if address.ip().is_loopback() { Duration::ZERO } else { DRAIN }, |drain| drain.0),
+            vendor_timeout: flags.vendor_timeout.0,
+            address,
+            http_address,
+            proxy,
+            draining,
+            _tasks: tasks,
+            _threads: pool,
+        })
+    }
+
+    /// Serves on for the drain while it is not ready, closes its port, and lets the open calls end.
+    pub async fn shut_down(self) {
+        info!(drain = ?self.drain, "shutting down");
+        self.draining.cancel();
+        sleep(self.drain).await;
+        let proxy = self.proxy.clone();
+        let _ending = AbortOnDropHandle::new(tokio::spawn(async move {
+            sleep(WAITS_END_AFTER).await;
+            proxy.end_waits();
+        }));
+        if !self.callers.close(WAITS_END_AFTER + self.vendor_timeout).await {
+            warn!("calls were still open after --vendor-timeout; they are cut off");
+        }
+    }
+}
+
+fn bind(flag: &str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), String> {
+    let bound =
+        ports::listen(address).and_then(|listener| listener.local_addr().map(|address| (listener, address)));
+    bound.map_err(|error| format!("cannot listen on {address} ({flag}): {error}; {}", ports::advice(&error)))
+}
+
+/// What `top` and traces call the proxy's machine.
+fn host_name(address: SocketAddr) -> String {
+    let name =
+        || std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned());
+    let is_shared = address.ip().is_unspecified() || address.ip().is_loopback();
+    name().filter(|_| is_shared).unwrap_or_else(|| address.ip().to_string())
+}
