@@ -41,6 +41,7 @@ use tower_http::{
     decompression::RequestDecompressionLayer,
 };
 
+pub(crate) use self::browser::{host, refusal as page_refusal};
 use crate::{grpc, node::Node};
 
 /// Answers above this are compressed for who accepts it: below, it takes longer than it saves.
