@@ -16,10 +16,11 @@ use tollgate_client::{
 
 use crate::call::{Call, Labels};
 
-/// A lane opens after so many calls without a longer gap than [`HOLD`]…
-const CALLS_MIN: u32 = 32;
+/// A lane needs so many calls in each [`ROUND`].
+const CALLS_MIN: u32 = 50;
+const ROUND: Duration = Duration::from_millis(500);
 
-/// …if each limit has half of its amount left, and at least this much.
+/// It opens only if each limit has half of its amount left, and at least this much.
 const ROOM_MIN: i64 = 1_000;
 
 /// How long permits are held. A pause reaches a lane at most this much later.
@@ -30,9 +31,12 @@ const LANES_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 pub struct Lanes(Mutex<LruCache<Labels, Lane>>);
 
 struct Lane {
+    /// When this round began, and its calls.
+    since: Instant,
     calls: u32,
-    last_call: Instant,
     prefetch: Option<Prefetch>,
+    /// The permit for which an answer was last reported.
+    reported: String,
 }
 
 impl Default for Lanes {
@@ -42,22 +46,22 @@ impl Default for Lanes {
 }
 
 impl Lanes {
-    /// The open lane for this call.
+    /// Counts the call, and returns its lane if that is open.
     pub(super) fn find(call: &Call) -> Option<Prefetch> {
         if needs_own_permit(call) {
             return None;
         }
         let (mut lanes, now) = (call.upstream.lanes.0.lock(), Instant::now());
         let lane = lanes.get_mut(&call.labels)?;
-        if now - lane.last_call > HOLD {
-            lanes.pop(&call.labels);
-            return None;
+        if now - lane.since > ROUND {
+            lane.prefetch.take_if(|_| lane.calls < CALLS_MIN || now - lane.since > 2 * ROUND);
+            (lane.since, lane.calls) = (now, 0);
         }
-        lane.last_call = now;
+        lane.calls = lane.calls.saturating_add(1);
         lane.prefetch.clone()
     }
 
-    /// Counts a call that got a permit of its own.
+    /// Opens the lane of a call that got a permit of its own, if the time has come.
     pub(super) fn note(call: &Call, permit: &Permit, request: impl FnOnce(&Call) -> Acquire) {
         let has_room =
             |limit: &LimitUsage| limit.available >= ROOM_MIN && limit.available as u64 >= limit.amount / 2;
@@ -69,15 +73,18 @@ impl Lanes {
             return;
         }
         let (mut lanes, now) = (call.upstream.lanes.0.lock(), Instant::now());
-        let lane = lanes.get_or_insert_mut(call.labels.clone(), || Lane {
-            calls: 0,
-            last_call: now,
-            prefetch: None,
-        });
-        lane.calls = lane.calls.saturating_add(1);
+        let fresh = || Lane { since: now, calls: 1, prefetch: None, reported: String::new() };
+        let lane = lanes.get_or_insert_mut(call.labels.clone(), fresh);
         if lane.calls >= CALLS_MIN && lane.prefetch.is_none() {
             lane.prefetch = request(call).prefetch(PrefetchBounds::default().hold(HOLD)).ok();
         }
+    }
+
+    /// Whether this is the first answer under a permit of the lane. The fleet hears only that one, and all failures.
+    pub(super) fn is_first_answer(&self, labels: &Labels, permit_id: &str) -> bool {
+        let mut lanes = self.0.lock();
+        let lane = lanes.peek_mut(labels).filter(|lane| lane.reported != permit_id);
+        lane.map(|lane| permit_id.clone_into(&mut lane.reported)).is_some()
     }
 
     /// What the lane has not used goes back to the cluster.

@@ -90,6 +90,9 @@ impl Ticket {
 
     /// The same, with the vendor's answer.
     pub fn end_with(self, observation: Observation, complete: impl FnOnce(Release) -> Release) {
+        if self.prefetched.is_some() && self.upstream.lanes.is_first_answer(&self.labels, &self.id) {
+            self.tell(&observation);
+        }
         let (outcome, vendor) = (observation.outcome(), self.vendor.clone());
         self.end(outcome, |release| match observation {
             Observation::Answered(answer) => complete(release.answer(&vendor, answer)),
@@ -97,7 +100,7 @@ impl Ticket {
         });
     }
 
-    /// Tells the fleet about an answer whose body still needs the permit.
+    /// Tells the fleet about an answer, and keeps the permit.
     pub fn tell(&self, observation: &Observation) {
         let report = self.report(observation);
         tokio::spawn(async { report.await.map_err(|error| debug!(%error, "an answer was not reported")) });

@@ -10,6 +10,9 @@ use tokio::time::Instant;
 
 use crate::call::Labels;
 
+/// A refusal says nothing any more after this time: an operator may have lifted its cause.
+const REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(300);
+
 #[derive(Default)]
 pub struct Waiters(Mutex<State>);
 
@@ -65,6 +68,7 @@ impl Waiters {
             longest_wait: state.since.values().next().map(Instant::elapsed).unwrap_or_default(),
             blocked_for: state
                 .refused
+                .filter(|(at, _)| at.elapsed() < REFUSAL_COUNTS_FOR)
                 .map(|(at, turn_in)| turn_in.saturating_sub(at.elapsed()))
                 .unwrap_or_default(),
         }
