@@ -6,11 +6,12 @@ use std::{env, fs, path::Path};
 
 use prost::Message;
 
-const PUBLIC: [&str; 7] = [
+const PUBLIC: [&str; 8] = [
     "tollgate/v1/permit.proto",
     "tollgate/v1/resource.proto",
     "tollgate/v1/plan.proto",
     "tollgate/v1/history.proto",
+    "tollgate/v1/overview.proto",
     "tollgate/v1/cluster.proto",
     "tollgate/v1/token.proto",
     "tollgate/v1/backup.proto",

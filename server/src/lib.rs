@@ -15,6 +15,7 @@ pub mod metrics;
 pub mod monitoring;
 pub mod node;
 pub mod open_calls;
+pub mod overview;
 pub mod port_labels;
 pub mod ports;
 pub mod proxy;

@@ -1,5 +1,7 @@
 //! The HTTP port for monitoring: metrics, liveness, readiness. No calls for permits are served here.
 
+mod index;
+
 use std::sync::Arc;
 
 use axum::{
@@ -17,9 +19,7 @@ use prometheus_client::registry::Registry;
 use tokio::{sync::Mutex, task::spawn_blocking};
 use tonic::Code;
 
-use crate::{
-    accept::OtherSide, exposition::Exposition, node::Node, ports::misdirected, readiness, version::VERSION,
-};
+use crate::{accept::OtherSide, exposition::Exposition, node::Node, ports::misdirected, readiness};
 
 /// The routes of the HTTP port.
 pub fn routes(node: Node, registry: Arc<Registry>) -> Router {
@@ -28,9 +28,9 @@ pub fn routes(node: Node, registry: Arc<Registry>) -> Router {
         metrics(node, Exposition::wanted(&headers), registry.clone(), Arc::clone(&reader))
     };
     Router::new()
-        .route("/", get(index))
         .route("/metrics", get(metrics))
         .layer(from_fn_with_state(node.clone(), require_token))
+        .route("/", get(index::page))
         .route("/livez", get(live))
         .route("/readyz", get(ready))
         .fallback(nothing_here)
@@ -39,37 +39,35 @@ pub fn routes(node: Node, registry: Arc<Registry>) -> Router {
 
 /// Where tokens are required, names and figures are for those who may read everything. Probes need no token.
 async fn require_token(State(node): State<Node>, request: Request, next: Next) -> Response {
-    if node.access.is_required() {
-        let other_side = OtherSide::of(request.extensions());
-        match node.access.identify(request.headers(), other_side).await {
-            Ok(caller) if caller.reads_everything() => {}
-            Ok(_) => {
-                let problem = "the token does not allow reading on the whole cluster\n";
-                return (StatusCode::FORBIDDEN, problem).into_response();
-            }
-            Err(failure) => {
-                let code = match failure.code() {
-                    Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-                    _ => StatusCode::SERVICE_UNAVAILABLE,
-                };
-                let problem = format!("{}\n", failure.into_status().message());
-                return (code, [(WWW_AUTHENTICATE, "Bearer")], problem).into_response();
-            }
+    match refusal(&node, request.headers(), OtherSide::of(request.extensions())).await {
+        Some((code, problem)) => {
+            (code, [(WWW_AUTHENTICATE, "Bearer")], format!("{problem}\n")).into_response()
         }
+        None => next.run(request).await,
     }
-    next.run(request).await
 }
 
-async fn index(State(node): State<Node>) -> String {
-    let status = node.status.borrow();
-    let leader = status.leader.map_or_else(|| "none known".to_owned(), |leader| leader.to_string());
-    format!(
-        "Tollgate {VERSION}, node {} of cluster {}, leader {leader}\n\n\
-         /metrics  for Prometheus\n\
-         /livez    200 while the process answers\n\
-         /readyz   200 while this node should be sent calls\n",
-        node.id, node.cluster,
-    )
+async fn refusal(
+    node: &Node,
+    headers: &HeaderMap,
+    other_side: Option<&OtherSide>,
+) -> Option<(StatusCode, String)> {
+    if !node.access.is_required() {
+        return None;
+    }
+    match node.access.identify(headers, other_side).await {
+        Ok(caller) if caller.reads_everything() => None,
+        Ok(_) => {
+            Some((StatusCode::FORBIDDEN, "the token does not allow reading on the whole cluster".to_owned()))
+        }
+        Err(failure) => {
+            let code = match failure.code() {
+                Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+                _ => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            Some((code, failure.into_status().message().to_owned()))
+        }
+    }
 }
 
 async fn nothing_here(request: Request) -> Response {

@@ -35,6 +35,8 @@ pub struct Node {
     pub presets: Arc<Presets>,
     /// Names by which clients reach this node, beside those of the members.
     pub allowed_hosts: Arc<[String]>,
+    /// `https` if the client port has TLS, else `http`.
+    pub client_scheme: &'static str,
     /// Whether responses name the leader's address, to which clients then move.
     pub redirect_clients: bool,
     /// Finds out who calls.

@@ -21,6 +21,7 @@ use tollgate_replica::{
     clock::Deadline,
     handle::{ReplicaHandle, Status},
     members::NodeId,
+    replica::Figures,
     replies::{Replies, ReplyResult},
 };
 
@@ -88,6 +89,11 @@ impl Router {
     /// A copy of this node's own state. `None` if its replica has ended.
     pub async fn copy_state(&self) -> Option<StateCopy> {
         self.replica.copy_state().await
+    }
+
+    /// The figures of all resources as this node knows them: see [`ReplicaHandle::figures`]. It blocks.
+    pub fn figures_here(&self) -> Option<Figures> {
+        self.replica.figures()
     }
 
     /// Sends a call to this node's own replica, even if another node leads.

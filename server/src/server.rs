@@ -132,6 +132,7 @@ impl Server {
             contacts: transport.contacts(),
             presets: Arc::new(presets),
             allowed_hosts: config.allowed_hosts.clone().into(),
+            client_scheme: if tls.client.is_some() { "https" } else { "http" },
             redirect_clients: config.redirect_clients,
             traces,
             unknown_vendors: UnknownVendors::default(),

@@ -4,6 +4,7 @@ import pytest
 from tollgate.v1 import permit_pb2, resource_pb2
 
 import browser
+from cluster import Cluster
 from conftest import daily, slots
 
 pytestmark = pytest.mark.skipif(browser.NAME is None, reason="chromium is missing: the dashboard is not tried")
@@ -28,6 +29,11 @@ def test_held_slots_are_explained(cluster, create, page):
     text = page.until("document.querySelector('table') && document.body.innerText")
     assert permit in text and MARKUP in text
     assert page.evaluate("document.querySelectorAll('main img').length") == 0
+    page.evaluate("document.querySelector('[data-action=release]').click()")
+    assert permit in page.until("document.querySelector('dialog[open] h2')?.innerText")
+    page.evaluate("document.querySelector('.yes').click()")
+    page.until("document.querySelector('.why') && !document.querySelector('[data-action=release]')")
+    assert cluster.leader().permits.AcquirePermit(request, timeout=30).HasField("granted")
 
 
 def test_calls_that_the_vendor_refused_are_listed(cluster, create, page):
@@ -40,7 +46,7 @@ def test_calls_that_the_vendor_refused_are_listed(cluster, create, page):
     permits.ReleasePermit(permit_pb2.ReleasePermitRequest(permit_id=permit.permit_id, feedback=refusal), timeout=30)
     page.open(f"http://{cluster.leader().client}/#/resource/{name.replace('/', '%2F')}")
     text = page.until("document.querySelector('[data-key=vendor]')?.innerText")
-    assert "calls with operation search: paused for" in text and "as usual" not in text
+    assert "calls with operation search: paused for" in text and "nothing is paced" not in text
 
 
 def test_a_resource_is_paused_by_keyboard_after_a_question(cluster, create, page):
@@ -90,8 +96,48 @@ def test_a_token_is_asked_for_when_the_node_wants_one(cluster, create, page):
     page.send("Page.addScriptToEvaluateOnNewDocument", source=GATE)
     page.open(f"http://{cluster.leader().client}/")
     page.until("document.querySelector('#access')?.hidden === false")
-    page.evaluate("document.querySelector('#token').value = 'secret'")
-    page.evaluate("document.querySelector('#token').focus()")
-    page.press("Enter", "\r")
+    assert page.evaluate("document.querySelector('#problem').hidden")
+    for token in ("wrong", "pasted\u200b", "secret"):
+        page.evaluate("document.querySelector('#problem').replaceChildren()")
+        page.evaluate(f"document.querySelector('#token').value = '{token}'")
+        page.evaluate("document.querySelector('#token').focus()")
+        page.press("Enter", "\r")
+        if token != "secret":
+            page.until("document.querySelector('#problem').innerText.startsWith('This token does not work')")
     page.until(f"document.querySelector('[data-key=\"{name}\"]')")
     assert page.evaluate("document.querySelector('#access').hidden")
+
+
+def test_failed_calls_are_counted_and_a_missing_resource_leaves_no_buttons(cluster, create, page):
+    name = create(daily(100))
+    failure = permit_pb2.ReportFeedbackRequest(resource=name, feedback=permit_pb2.VendorFeedback(status=500))
+    cluster.leader().permits.ReportFeedback(failure, timeout=30)
+    page.open(f"http://{cluster.leader().client}/")
+    page.until(f"document.querySelector('[data-key=\"{name}\"]')?.innerText.includes('1 recent call failed')")
+    assert page.evaluate("document.querySelector('.tile.failing strong').innerText") != "0"
+    page.evaluate(f"document.querySelector('[data-key=\"{name}\"] a').click()")
+    page.until("document.querySelector('[data-action=pause]')")
+    page.evaluate("location.hash = '#/resource/absent'")
+    page.until("document.querySelector('#problem').innerText.startsWith('Not found')")
+    assert page.evaluate("document.querySelectorAll('main button').length") == 0
+    forget_failed_requests(page)
+
+
+def test_without_a_leader_no_figures_stay_and_dead_nodes_have_a_reason(page):
+    with Cluster() as cluster:
+        leader, (survivor, other) = cluster.leader(), cluster.followers()
+        page.open(f"http://{survivor.client}/")
+        page.until("document.querySelectorAll('.node.ok').length === 3 && document.querySelector('main h1')")
+        other.kill()
+        leader.kill()
+        page.until("document.querySelectorAll('.node.lost').length === 2 && !document.querySelector('.leader')")
+        page.until(f"document.querySelector('.node[data-key=\"{leader.number}\"]').innerText.includes('{leader.peer}')")
+        page.until("document.querySelector('#problem').innerText.includes('leader') && !document.querySelector('main h1')")
+        survivor.kill()
+        page.until("document.querySelectorAll('.node.unknown').length === 3")
+    forget_failed_requests(page)
+
+
+def forget_failed_requests(page):
+    """The browser logs each request that fails, also if the page handles that."""
+    page.problems = [problem for problem in page.problems if problem.get("source") != "network"]

@@ -2571,6 +2571,9 @@ pub struct GetResourceUsageResponse {
     /// The number of waiting requests.
     #[prost(uint64, tag = "7")]
     pub waiting: u64,
+    /// True while the leader has too little room on its disk, so that every request for a permit fails with STORAGE_FULL.
+    #[prost(bool, tag = "8")]
+    pub storage_full: bool,
 }
 /// How much of a budget is in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4769,6 +4772,651 @@ pub mod history_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Selects a page of the overview.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetOverviewRequest {
+    /// Resources in the page: 1 to 1,000, default 100.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+    /// The next_page_token of the previous response. Empty: the first page. A resource whose state changes between two
+    /// pages can appear in both or in neither.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Only names that start with this, also in the totals and proxies. At most 200 characters.
+    #[prost(string, tag = "3")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only names that contain this. It does not affect the totals. At most 200 characters.
+    #[prost(string, tag = "4")]
+    pub contains: ::prost::alloc::string::String,
+    /// Only this group. It does not affect the totals. Default: all resources.
+    #[prost(enumeration = "ResourceGroup", tag = "5")]
+    pub group: i32,
+}
+/// A page of the overview.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetOverviewResponse {
+    /// The resources of this page.
+    #[prost(message, repeated, tag = "1")]
+    pub resources: ::prost::alloc::vec::Vec<ResourceOverview>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+    /// The totals of all pages.
+    #[prost(message, optional, tag = "3")]
+    pub totals: ::core::option::Option<OverviewTotals>,
+    /// One for each proxy and upstream, sorted by address: the first 1,000.
+    #[prost(message, repeated, tag = "4")]
+    pub proxies: ::prost::alloc::vec::Vec<ProxyOverview>,
+    /// Sentences about problems that affect all resources, such as a full disk. The wording may change.
+    #[prost(string, repeated, tag = "5")]
+    pub notices: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Totals over resources.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverviewTotals {
+    /// The number of resources.
+    #[prost(uint64, tag = "1")]
+    pub resources: u64,
+    /// How many of them are stopped.
+    #[prost(uint64, tag = "2")]
+    pub stopped: u64,
+    /// How many have a vendor that fails.
+    #[prost(uint64, tag = "3")]
+    pub failing: u64,
+    /// How many are near a limit.
+    #[prost(uint64, tag = "4")]
+    pub near_limit: u64,
+    /// The sum of their `failed_calls`.
+    #[prost(uint64, tag = "5")]
+    pub failed_calls: u64,
+    /// The number of waiting requests.
+    #[prost(uint64, tag = "6")]
+    pub waiting: u64,
+    /// How long the oldest of them has waited.
+    #[prost(message, optional, tag = "7")]
+    pub oldest_wait: ::core::option::Option<::prost_types::Duration>,
+}
+/// One resource in a few figures.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResourceOverview {
+    /// The resource.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether permits are granted.
+    #[prost(enumeration = "GrantState", tag = "2")]
+    pub state: i32,
+    /// Sentences that say why, the most important first. The wording may change.
+    #[prost(string, repeated, tag = "3")]
+    pub sentences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// True if `failed_calls` is not 0, or a circuit is not closed.
+    #[prost(bool, tag = "4")]
+    pub failing: bool,
+    /// Calls that failed at the vendor or timed out in the last 5 minutes, or in the circuit breaker's window if that has
+    /// more. Only the circuit breaker counts for resources that have no history of their own (see history.proto).
+    #[prost(uint64, tag = "5")]
+    pub failed_calls: u64,
+    /// The limit with the largest share in use. One that is nearly used up goes first. Absent if no limit counts anything.
+    #[prost(message, optional, tag = "6")]
+    pub fullest: ::core::option::Option<FullestLimit>,
+    /// The number of waiting requests.
+    #[prost(uint64, tag = "7")]
+    pub waiting: u64,
+    /// How long the oldest of them has waited.
+    #[prost(message, optional, tag = "8")]
+    pub oldest_wait: ::core::option::Option<::prost_types::Duration>,
+    /// The number of held slots, up to 10,000.
+    #[prost(uint64, tag = "9")]
+    pub held: u64,
+}
+/// The use of one limit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FullestLimit {
+    /// The limit's name.
+    #[prost(string, tag = "1")]
+    pub limit: ::prost::alloc::string::String,
+    /// The key, consumer or subject. Empty for a limit of the whole resource.
+    #[prost(string, tag = "2")]
+    pub scope_value: ::prost::alloc::string::String,
+    /// How much is in use.
+    #[prost(uint64, tag = "3")]
+    pub used: u64,
+    /// The amount in force.
+    #[prost(uint64, tag = "4")]
+    pub amount: u64,
+    /// The time until nothing is in use.
+    #[prost(message, optional, tag = "5")]
+    pub full_in: ::core::option::Option<::prost_types::Duration>,
+    /// True if at least 80 % is in use, and `full_in` is over a minute.
+    #[prost(bool, tag = "6")]
+    pub near: bool,
+}
+/// What one proxy does for one upstream, by its last report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyOverview {
+    /// The proxy.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The time that the counts cover.
+    #[prost(message, optional, tag = "2")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
+    /// The figures.
+    #[prost(message, optional, tag = "3")]
+    pub upstream: ::core::option::Option<ProxyUpstream>,
+}
+/// A proxy's figures.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportProxyRequest {
+    /// Identifies the proxy, such as its host name and port: 1 to 259 visible ASCII characters.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The time that the counts cover: 1 ms to 1 h. Required.
+    #[prost(message, optional, tag = "2")]
+    pub period: ::core::option::Option<::prost_types::Duration>,
+    /// At most 1,000. Those whose resource does not exist are not listed.
+    #[prost(message, repeated, tag = "3")]
+    pub upstreams: ::prost::alloc::vec::Vec<ProxyUpstream>,
+}
+/// A proxy's figures for one upstream.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyUpstream {
+    /// The upstream's resource. Required.
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// Calls that the proxy answered in the period.
+    #[prost(uint64, tag = "2")]
+    pub calls: u64,
+    /// How many of them it answered without calling the vendor: at most `calls`.
+    #[prost(uint64, tag = "3")]
+    pub cached: u64,
+    /// Calls that wait now.
+    #[prost(uint64, tag = "4")]
+    pub waiting: u64,
+    /// How long the oldest of them has waited.
+    #[prost(message, optional, tag = "5")]
+    pub longest_wait: ::core::option::Option<::prost_types::Duration>,
+}
+/// The proxy is listed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportProxyResponse {}
+/// Resources that need attention for the same reason. A resource can be in several groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ResourceGroup {
+    /// All resources.
+    Unspecified = 0,
+    /// Nothing is granted.
+    Stopped = 1,
+    /// The vendor fails.
+    Failing = 2,
+    /// A limit is nearly used up.
+    NearLimit = 3,
+    /// Requests wait.
+    Waiting = 4,
+}
+impl ResourceGroup {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RESOURCE_GROUP_UNSPECIFIED",
+            Self::Stopped => "RESOURCE_GROUP_STOPPED",
+            Self::Failing => "RESOURCE_GROUP_FAILING",
+            Self::NearLimit => "RESOURCE_GROUP_NEAR_LIMIT",
+            Self::Waiting => "RESOURCE_GROUP_WAITING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESOURCE_GROUP_UNSPECIFIED" => Some(Self::Unspecified),
+            "RESOURCE_GROUP_STOPPED" => Some(Self::Stopped),
+            "RESOURCE_GROUP_FAILING" => Some(Self::Failing),
+            "RESOURCE_GROUP_NEAR_LIMIT" => Some(Self::NearLimit),
+            "RESOURCE_GROUP_WAITING" => Some(Self::Waiting),
+            _ => None,
+        }
+    }
+}
+/// Whether a resource grants permits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GrantState {
+    /// Never sent.
+    Unspecified = 0,
+    /// Nothing is granted, and that will not change soon.
+    Stopped = 1,
+    /// Only some requests wait, or they wait for less than a minute.
+    Limited = 2,
+    /// All limits have room.
+    Granting = 3,
+}
+impl GrantState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GRANT_STATE_UNSPECIFIED",
+            Self::Stopped => "GRANT_STATE_STOPPED",
+            Self::Limited => "GRANT_STATE_LIMITED",
+            Self::Granting => "GRANT_STATE_GRANTING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GRANT_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "GRANT_STATE_STOPPED" => Some(Self::Stopped),
+            "GRANT_STATE_LIMITED" => Some(Self::Limited),
+            "GRANT_STATE_GRANTING" => Some(Self::Granting),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod overview_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shows what needs attention.
+    #[derive(Debug, Clone)]
+    pub struct OverviewServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl OverviewServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> OverviewServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OverviewServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            OverviewServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns totals over all resources, one page of resources, and the running proxies. Resources that need attention
+        /// come first: stopped ones, those with a failing vendor, and those near a limit. Each group is sorted by name.
+        ///
+        /// All callers of a node share one overview, so the figures can be a second old, or a few seconds with very many
+        /// resources. A token sees only its own resources, also in the totals.
+        pub async fn get_overview(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetOverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOverviewResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tollgate.v1.OverviewService/GetOverview",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tollgate.v1.OverviewService", "GetOverview"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists a proxy in the overview for the next 10 s. The report replaces the proxy's previous one. The leader keeps it
+        /// in memory, so report every few seconds. A token needs `permits` on each resource.
+        ///
+        /// Errors:
+        ///
+        /// * RESOURCE_EXHAUSTED OVERLOADED: 1,000 proxies or 20,000 upstreams are listed already.
+        /// * FAILED_PRECONDITION NOT_ALL_UPGRADED: a node runs a version before 0.3.0.
+        pub async fn report_proxy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportProxyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportProxyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tollgate.v1.OverviewService/ReportProxy",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("tollgate.v1.OverviewService", "ReportProxy"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod overview_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with OverviewServiceServer.
+    #[async_trait]
+    pub trait OverviewService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns totals over all resources, one page of resources, and the running proxies. Resources that need attention
+        /// come first: stopped ones, those with a failing vendor, and those near a limit. Each group is sorted by name.
+        ///
+        /// All callers of a node share one overview, so the figures can be a second old, or a few seconds with very many
+        /// resources. A token sees only its own resources, also in the totals.
+        async fn get_overview(
+            &self,
+            request: tonic::Request<super::GetOverviewRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetOverviewResponse>,
+            tonic::Status,
+        >;
+        /// Lists a proxy in the overview for the next 10 s. The report replaces the proxy's previous one. The leader keeps it
+        /// in memory, so report every few seconds. A token needs `permits` on each resource.
+        ///
+        /// Errors:
+        ///
+        /// * RESOURCE_EXHAUSTED OVERLOADED: 1,000 proxies or 20,000 upstreams are listed already.
+        /// * FAILED_PRECONDITION NOT_ALL_UPGRADED: a node runs a version before 0.3.0.
+        async fn report_proxy(
+            &self,
+            request: tonic::Request<super::ReportProxyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportProxyResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Shows what needs attention.
+    #[derive(Debug)]
+    pub struct OverviewServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> OverviewServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for OverviewServiceServer<T>
+    where
+        T: OverviewService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/tollgate.v1.OverviewService/GetOverview" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetOverviewSvc<T: OverviewService>(pub Arc<T>);
+                    impl<
+                        T: OverviewService,
+                    > tonic::server::UnaryService<super::GetOverviewRequest>
+                    for GetOverviewSvc<T> {
+                        type Response = super::GetOverviewResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetOverviewRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OverviewService>::get_overview(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetOverviewSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tollgate.v1.OverviewService/ReportProxy" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportProxySvc<T: OverviewService>(pub Arc<T>);
+                    impl<
+                        T: OverviewService,
+                    > tonic::server::UnaryService<super::ReportProxyRequest>
+                    for ReportProxySvc<T> {
+                        type Response = super::ReportProxyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportProxyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as OverviewService>::report_proxy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportProxySvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for OverviewServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "tollgate.v1.OverviewService";
+    impl<T> tonic::server::NamedService for OverviewServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Reads the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterRequest {}
@@ -4845,6 +5493,12 @@ pub struct Member {
     /// empty.
     #[prost(string, tag = "11")]
     pub unreachable_because: ::prost::alloc::string::String,
+    /// True if the node has less room on its disk than its reserve. While this is true of the leader, nothing is granted.
+    #[prost(bool, tag = "12")]
+    pub disk_is_low: bool,
+    /// How far the node's wall clock is at least ahead of the median of all clocks. Negative: behind. Absent if unknown.
+    #[prost(message, optional, tag = "13")]
+    pub clock_offset: ::core::option::Option<::prost_types::Duration>,
 }
 /// Adds a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,17 +2,21 @@
 
 use std::process::ExitCode;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tollgate_client::{
     Client,
-    v1::{AddMemberRequest, GetClusterResponse, Member, MemberRole},
+    v1::{AddMemberRequest, GetClusterResponse},
+};
+use tollgate_presentation::{
+    health::{health, role, warnings},
+    json as shown,
 };
 
-use super::{Failure, Output, duration, output::wire_seconds, table::table};
+use super::{Failure, Output, duration, table::table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Shows the members and the leader.
+    /// Shows the members, their health, and the leader.
     Status,
     /// Adds a node. Start the node first, with --join and an empty data directory. It becomes a voter once it has caught up.
     Add(AddArgs),
@@ -59,13 +63,13 @@ pub async fn run(client: &Client, output: Output, command: Command) -> Result<Ex
     match command {
         Command::Status => {
             let view = cluster.get().await?;
-            output.print(|| status_text(&view), || status_json(&view))?;
+            output.print(|| status_text(&view), || shown::cluster(&view))?;
         }
         Command::Update(args) => {
             let member = cluster.add(args.into_request(true)).await?;
             output.print(
                 || format!("node {} is at {} from now on", member.id, member.peer_address),
-                || json!({ "updated": member_json(&member) }),
+                || json!({ "updated": shown::member(&member) }),
             )?;
         }
         Command::Add(args) => {
@@ -73,7 +77,7 @@ pub async fn run(client: &Client, output: Output, command: Command) -> Result<Ex
             let member = cluster.add(args.into_request(false)).await?;
             output.print(
                 || format!("added node {id}; it votes once it has caught up: see `tollgate cluster status`"),
-                || json!({ "added": member_json(&member) }),
+                || json!({ "added": shown::member(&member) }),
             )?;
         }
         Command::Remove { id } => {
@@ -107,16 +111,15 @@ fn status_text(view: &GetClusterResponse) -> String {
                 member.http_address.clone(),
                 member.version.clone(),
                 known(member.rules),
+                health(member),
             ]
         })
         .collect();
-    let failing = view.members.iter().filter(|member| !member.unreachable_because.is_empty());
-    let failures = failing
-        .map(|member| format!("\n\nno connection to node {} at {}", member.id, member.unreachable_because));
-    let failures: String = failures.collect();
-    let headings = ["NODE", "ROLE", "REACHABLE", "MATCHED", "CLIENTS", "PEERS", "HTTP", "VERSION", "RULES"];
+    let warnings: String = warnings(view).iter().map(|warning| format!("\n\n{warning}")).collect();
+    let headings =
+        ["NODE", "ROLE", "REACHABLE", "MATCHED", "CLIENTS", "PEERS", "HTTP", "VERSION", "RULES", "HEALTH"];
     format!(
-        "cluster {}: {leader}, term {}, commit {}, rules {}\nnode {} answers: applied {}, state {}, cluster time {}\n\n{}{failures}",
+        "cluster {}: {leader}, term {}, commit {}, rules {}\nnode {} answers: applied {}, state {}, cluster time {}\n\n{}{warnings}",
         view.cluster,
         view.term,
         view.commit_index,
@@ -129,46 +132,7 @@ fn status_text(view: &GetClusterResponse) -> String {
     )
 }
 
-fn status_json(view: &GetClusterResponse) -> Value {
-    json!({
-        "cluster": view.cluster,
-        "leader_id": view.leader_id,
-        "term": view.term,
-        "commit_index": view.commit_index,
-        "applied_index": view.applied_index,
-        "state_hash": view.state_hash,
-        "cluster_time_seconds": wire_seconds(view.cluster_time),
-        "answered_by": view.answered_by,
-        "rules": view.rules,
-        "members": view.members.iter().map(member_json).collect::<Vec<_>>(),
-    })
-}
-
-fn member_json(member: &Member) -> Value {
-    json!({
-        "id": member.id,
-        "role": role(member),
-        "leader": member.leader,
-        "reachable": member.reachable,
-        "unreachable_because": member.unreachable_because,
-        "matched_index": member.matched_index,
-        "client_address": member.client_address,
-        "peer_address": member.peer_address,
-        "http_address": member.http_address,
-        "version": member.version,
-        "rules": member.rules,
-    })
-}
-
 /// Nodes of version 0.1.0 do not say which rules they know.
 fn known(rules: u32) -> String {
     if rules == 0 { "-".to_owned() } else { rules.to_string() }
-}
-
-fn role(member: &Member) -> &'static str {
-    match member.role() {
-        MemberRole::Voter => "voter",
-        MemberRole::Learner => "learner",
-        MemberRole::Unspecified => "unknown",
-    }
 }

@@ -104,6 +104,13 @@ impl Series {
         if counts.iter().all(|count| *count == 0) { Vec::new() } else { counts }
     }
 
+    /// The sum of the last steps of the hour, the one in progress included.
+    pub fn sum_of_last(&self, steps: u64, now: ClusterTime) -> u64 {
+        let Some(known) = &self.0 else { return 0 };
+        let last = Period::Hour.step_at(now);
+        (0..steps).map(|ago| known.count(Period::Hour, last.checked_sub(ago))).fold(0, u64::saturating_add)
+    }
+
     fn change(&mut self, time: ClusterTime, change: impl Fn(u64) -> u64) {
         let known = Arc::make_mut(self.0.get_or_insert_with(|| Arc::new(Counts::since(time))));
         for period in Period::ALL {

@@ -74,6 +74,9 @@ impl LogVersion {
     /// Token buckets count their calls wherever they may arrive, and all rate limits bound how late that is.
     pub const BUCKETS_EXPECT_LATE_CALLS: LogVersion = LogVersion(3);
 
+    /// The leader answers the query for its queues and proxies. The log is not affected.
+    pub const LEADER_REPORTS_ACTIVITY: LogVersion = LogVersion(3);
+
     /// A renamed limit keeps its state.
     pub const RENAMED_LIMITS_KEEP_THEIR_STATE: LogVersion = LogVersion(3);
 

@@ -53,7 +53,7 @@ impl Collector for Gauges {
     }
 }
 
-fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting }: Figures) -> fmt::Result {
+fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting, .. }: Figures) -> fmt::Result {
     let (mut limits, mut stopped, mut paced) = (Fullest::default(), Vec::new(), Vec::new());
     let mut refused = Vec::new();
     for of in resources.figures() {

@@ -78,6 +78,14 @@ struct WallReading {
     at: Nanos,
 }
 
+impl WallReading {
+    /// What the clock shows when this node's monotonic clock shows `monotonic`; `None` if the reading is too old.
+    fn by(self, monotonic: Nanos) -> Option<WallTime> {
+        let age = monotonic.saturating_sub(self.at);
+        (age <= WALL_FRESH).then(|| WallTime(self.wall.0.saturating_add_unsigned(age.0)))
+    }
+}
+
 /// The stamp of an entry that is being applied, or of a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Stamped {
@@ -169,6 +177,18 @@ impl ClusterClock {
         stamp.max(state)
     }
 
+    /// How far a node's wall clock is at least ahead of this node's; negative: behind. A reading that arrives late never counts as
+    /// a clock that is behind. `None` without a fresh reading.
+    pub fn offset_ns(&self, id: NodeId, now: ClockReading) -> Option<i64> {
+        if id == self.own {
+            return Some(0);
+        }
+        let peer = self.peers.get(&id)?;
+        let offset = |reading: WallReading| Some(reading.by(now.monotonic)?.0.saturating_sub(now.wall.0));
+        let (at_least, at_most) = (offset(peer.at_least)?, peer.at_most.and_then(offset));
+        Some(at_most.unwrap_or_default().min(0).max(at_least))
+    }
+
     /// The least that the median of the voters' wall clocks can show, whatever the clocks without a fresh reading show. `None`
     /// without fresh readings of a quorum.
     fn lower_median(&self, voters: &[NodeId], now: ClockReading) -> Option<WallTime> {
@@ -199,9 +219,7 @@ impl ClusterClock {
             if *id == self.own {
                 return Some(now.wall);
             }
-            let WallReading { wall, at } = reading_of(self.peers.get(id)?)?;
-            let age = now.monotonic.saturating_sub(at);
-            (age <= WALL_FRESH).then(|| WallTime(wall.0.saturating_add_unsigned(age.0)))
+            reading_of(self.peers.get(id)?)?.by(now.monotonic)
         };
         let mut walls: Vec<_> = voters.iter().filter_map(wall_of).collect();
         walls.sort_unstable();

@@ -13,6 +13,7 @@ mod feedback;
 mod health;
 mod history;
 mod nearest;
+mod overview;
 mod permit;
 mod plan;
 mod resource;
@@ -29,9 +30,9 @@ use std::sync::Arc;
 
 use tollgate_proto::v1::{
     self, backup_service_server::BackupServiceServer, cluster_service_server::ClusterServiceServer,
-    history_service_server::HistoryServiceServer, permit_service_server::PermitServiceServer,
-    planning_service_server::PlanningServiceServer, resource_service_server::ResourceServiceServer,
-    token_service_server::TokenServiceServer,
+    history_service_server::HistoryServiceServer, overview_service_server::OverviewServiceServer,
+    permit_service_server::PermitServiceServer, planning_service_server::PlanningServiceServer,
+    resource_service_server::ResourceServiceServer, token_service_server::TokenServiceServer,
 };
 use tonic::service::RoutesBuilder;
 use tonic_health::pb::health_server::HealthServer;
@@ -78,6 +79,10 @@ pub fn services(node: Node) -> Services {
             BackupServiceServer::new(backup::Backups::new(node.clone()))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
+        .add_service(ResponseMemoryLimit::new(
+            OverviewServiceServer::new(overview::Overview::new(node.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        ))
         .add_service(HealthServer::new(health::Probe::new(node)))
         .add_service(reflection().build_v1().expect(DESCRIPTORS))
         .add_service(reflection().build_v1alpha().expect(DESCRIPTORS));

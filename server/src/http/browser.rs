@@ -21,16 +21,16 @@ use axum::{
 use http::{HeaderMap, Method, Uri, header};
 use tonic::Status;
 
-use super::{SharedState, refused};
+use super::{SharedState, dashboard, machine_names::MACHINE, refused};
 use crate::node::Node;
 
 /// Endings of names that nobody can register, so that no stranger has a page there.
 const PRIVATE_ENDINGS: [&str; 9] =
     [".localhost", ".local", ".internal", ".test", ".svc", ".lan", ".home", ".corp", ".home.arpa"];
 
-/// Refuses what a web page of another site sends.
+/// Refuses what a web page of another site sends. The dashboard opens under any name, and then shows how to allow that name.
 pub async fn keep_pages_out(State(state): State<SharedState>, request: Request, next: Next) -> Response {
-    match denied(&state.node, &request) {
+    match denied(&state.node, &request).filter(|_| !dashboard::is_asked_for(&request)) {
         Some(status) => refused(&request, status),
         None => next.run(request).await,
     }
@@ -46,9 +46,11 @@ fn denied<B>(node: &Node, request: &Request<B>) -> Option<Status> {
     // Where tokens are required, a page can do nothing by any name: it has none.
     let is_own = |name: &str| {
         let members = &node.status.borrow().members;
-        let hosts = members.by_id.values().map(|member| without_port(&member.client_address));
-        let mut names = hosts.chain(node.allowed_hosts.iter().map(String::as_str));
-        node.access.is_required() || names.any(|own| own.eq_ignore_ascii_case(name))
+        let addresses =
+            members.by_id.values().flat_map(|of| [&of.client_address, &of.peer_address, &of.http_address]);
+        let hosts = addresses.map(|address| without_port(address));
+        node.access.is_required()
+            || MACHINE.knows(name, hosts.chain(node.allowed_hosts.iter().map(String::as_str)))
     };
     refusal(request.method(), host, request.headers(), is_own).map(Status::permission_denied)
 }

@@ -8,6 +8,7 @@ mod browser;
 mod connect;
 mod dashboard;
 mod descriptors;
+mod machine_names;
 mod openapi;
 mod plain;
 mod require_token;

@@ -17,6 +17,7 @@ mod members;
 mod metrics;
 mod newcomers;
 mod orders;
+mod overview;
 mod permits;
 mod plans;
 #[path = "../support/ports.rs"]

@@ -177,6 +177,41 @@ async fn a_flood_of_wrong_tokens_keeps_nobody_out() {
 }
 
 #[tokio::test]
+async fn the_shared_overview_shows_each_token_only_its_own() {
+    let (cluster, administrator) = cluster().await;
+    let report = |resources: &[&str]| {
+        let upstream = |name: &&str| v1::ProxyUpstream { resource: (*name).to_owned(), ..Default::default() };
+        let period = Duration::from_secs(1).try_into().ok();
+        v1::ReportProxyRequest {
+            address: "proxy:7680".into(),
+            period,
+            upstreams: resources.iter().map(upstream).collect(),
+        }
+    };
+    let reader = create(&administrator, token("reader", "acme/**", &[Permission::Reading])).await;
+    let worker = create(&administrator, token("worker", "acme/**", &[Permission::Permits])).await;
+    let read = async |node, secret: &str| {
+        cluster.bearer(node, secret).resources().overview(Default::default()).await
+    };
+    assert_eq!(
+        code(cluster.bearer(1, &worker).report_proxy(report(&["zeta/crm"])).await),
+        Some(Code::PermissionDenied)
+    );
+    for node in 1..=3 {
+        administrator.report_proxy(report(&["acme/crm", "zeta/crm"])).await.unwrap();
+        let (all, own) = (read(node, ADMINISTRATOR).await.unwrap(), read(node, &reader).await.unwrap());
+        assert_eq!((all.resources.len(), all.totals.unwrap().resources, all.proxies.len()), (2, 2, 2));
+        assert_eq!((own.resources.len(), own.totals.unwrap().resources, own.proxies.len()), (1, 1, 1));
+        assert!(!format!("{own:?}").contains("zeta"), "{own:?}");
+        assert_eq!(code(read(node, &worker).await), Some(Code::PermissionDenied));
+    }
+    administrator.tokens().revoke("reader").await.unwrap();
+    for node in 1..=3 {
+        assert_eq!(code(read(node, &reader).await), Some(Code::Unauthenticated));
+    }
+}
+
+#[tokio::test]
 async fn strangers_are_told_nothing() {
     let (cluster, administrator) = cluster().await;
     let watched = cluster.members[0].http_address.clone();
@@ -186,7 +221,8 @@ async fn strangers_are_told_nothing() {
         (&watched, "/metrics"),
         (clients, "/openapi.json"),
         (clients, "/v1/resources"),
-        (clients, "/"),
+        (clients, "/v1/overview"),
+        (clients, "/v1/cluster"),
     ] {
         for token in [None, Some("wrong")] {
             let answer = get(address, path, token).await;
@@ -197,8 +233,15 @@ async fn strangers_are_told_nothing() {
     }
     assert!(get(&watched, "/livez", None).await.starts_with("HTTP/1.1 200"));
     // A browser shows the token that its user types into the page.
-    let page = get(clients, "/dashboard/main.js", None).await;
-    assert!(page.starts_with("HTTP/1.1 200") && !page.contains(env!("CARGO_PKG_VERSION")), "{page}");
+    for path in ["/", "/dashboard/main.js"] {
+        let page = get(clients, path, None).await;
+        assert!(page.starts_with("HTTP/1.1 200") && !page.contains(env!("CARGO_PKG_VERSION")), "{page}");
+    }
+    let port = clients.rsplit_once(':').unwrap().1;
+    assert!(
+        get(&watched, "/", None).await.contains(&format!(":{port}/")),
+        "the refusal links to the dashboard"
+    );
 
     let worker =
         create(&administrator, token("worker", "acme/**", &[Permission::Permits, Permission::Reading])).await;

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import cores
+import dashboards
 import machine
 import peers
 import table
@@ -21,6 +22,7 @@ def main() -> int:
     mode.add_argument("--against", metavar="BINARY", type=Path, help="compare with another build, row by row")
     mode.add_argument("--peers", action="store_true", help="compare with throttlecrab, Redis and etcd")
     mode.add_argument("--cores", action="store_true", help="measure processor time by thread, and project it to more cores")
+    parser.add_argument("--dashboards", action="store_true", help="measure what open dashboards cost, also with --against")
     parser.add_argument("--only", metavar="TEXT", default="", help="only the rows of the table whose name contains this")
     parser.add_argument("--rounds", metavar="N", type=int, default=8, help="seconds of load for each side [8]; most rows need 6")
     parser.add_argument("--data-dir", metavar="DIR", type=Path, default=TARGET / "bench", help="on the disk to measure")
@@ -36,6 +38,8 @@ def main() -> int:
     server = Server(binary, args.data_dir / "nodes", args.base_port)
 
     print(machine.describe(server.binary), end="\n\n")
+    if args.dashboards:
+        return dashboards.compare([server, *([server.beside(args.against.resolve())] if args.against else [])], args.rounds)
     if args.peers:
         return peers.compare(server, args.rounds)
     if args.cores:

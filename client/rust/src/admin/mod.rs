@@ -9,7 +9,8 @@ pub(crate) mod token_definition;
 
 use tollgate_proto::v1::{
     self, cluster_service_client::ClusterServiceClient, history_service_client::HistoryServiceClient,
-    resource_service_client::ResourceServiceClient, token_service_client::TokenServiceClient,
+    overview_service_client::OverviewServiceClient, resource_service_client::ResourceServiceClient,
+    token_service_client::TokenServiceClient,
 };
 
 use crate::{
@@ -50,6 +51,14 @@ impl Client {
     /// Creates, lists and revokes tokens.
     pub fn tokens(&self) -> Tokens<'_> {
         Tokens::new(self)
+    }
+
+    /// Lists a proxy in the dashboard and in `tollgate top` for the next 10 s. Call it every few seconds.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] naming each wrong field; [`Error::Conflict`] while a node runs a version before 0.3.0.
+    pub async fn report_proxy(&self, report: v1::ReportProxyRequest) -> Result<(), Error> {
+        call!(self, OnlyUnsent, OverviewServiceClient.report_proxy(report)).map(drop)
     }
 }
 
@@ -184,6 +193,14 @@ impl<'a> Resources<'a> {
         request: v1::GetResourceUsageRequest,
     ) -> Result<v1::GetResourceUsageResponse, Error> {
         call!(self.client, Reading, ResourceServiceClient.get_resource_usage(request))
+    }
+
+    /// Totals over all resources, a page of them with those first that need attention, and the running proxies.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`]; [`Error::Other`] with `UNIMPLEMENTED` from a node of a version before 0.3.0.
+    pub async fn overview(&self, request: v1::GetOverviewRequest) -> Result<v1::GetOverviewResponse, Error> {
+        call!(self.client, Reading, OverviewServiceClient.get_overview(request))
     }
 
     /// What was called in the last hour, day or week, by resource and consumer, and what failed.

@@ -1,5 +1,8 @@
 //! `tollgate top`: the dashboard's first screen in a terminal.
 
+mod cells;
+mod header;
+mod read;
 mod screen;
 
 use std::{
@@ -9,18 +12,21 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream};
 use ratatui::{
     DefaultTerminal,
     crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers},
 };
-use serde_json::json;
 use tokio::sync::{mpsc, watch};
-use tollgate_client::{Client, Error, v1::GetResourceUsageRequest};
-use tollgate_presentation::overview::{AT_A_TIME, Row, SCOPE_VALUES, sort};
+use tollgate_client::Client;
+use tollgate_presentation::json as shown;
 
 use self::screen::Screen;
 use super::{Failure, Output, duration};
+
+/// How long a refresh may take. After that, the screen shows the error instead of old figures.
+const REFRESH_WITHIN: Duration = Duration::from_secs(4);
+
+const EVERY_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -33,72 +39,63 @@ pub struct Args {
     every: Duration,
 }
 
-/// What was read last.
-type Reading = Result<Vec<Row>, String>;
-
 /// Shows the resources until `q` is pressed. Where nobody watches, as in a pipe, it shows them once.
 pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode, Failure> {
-    let rows = read(client, &args.prefix).await?;
     if output == Output::Json || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        let json = || json!({ "resources": rows.iter().map(Row::json).collect::<Vec<_>>() });
-        output.print(|| screen::plain(&rows), json)?;
+        let overview = read::all_pages(client, &args.prefix).await?;
+        output.print(|| cells::plain(&overview), || shown::overview(&overview))?;
         return Ok(ExitCode::SUCCESS);
     }
-    let (sender, readings) = watch::channel(Ok(rows));
-    let reader = tokio::spawn(keep_reading(client.clone(), args, sender));
+    let screen = watch::Sender::new(Screen::new(read::first_page(client, &args.prefix).await?));
+    let client = client.clone().with_deadline(REFRESH_WITHIN);
     let shown = match ratatui::try_init() {
-        Ok(terminal) => show(terminal, readings).await,
+        Ok(terminal) => tokio::select! {
+            shown = show(terminal, &screen) => shown,
+            () = keep_reading(&client, &args, &screen) => Ok(()),
+        },
         Err(error) => Err(error),
     };
     ratatui::restore();
-    reader.abort();
     shown.map_err(|error| Failure::new(format!("cannot use the terminal: {error}")))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads all resources, those first that need somebody.
-async fn read(client: &Client, prefix: &str) -> Result<Vec<Row>, Error> {
-    let resources = client.resources().list(prefix).await?;
-    let row = |name: String| async move {
-        let request = GetResourceUsageRequest {
-            name: name.clone(),
-            max_scope_values: SCOPE_VALUES,
-            ..Default::default()
-        };
-        client.resources().usage(request).await.map(|usage| Row::new(&name, &usage))
+/// Reads resources and nodes independently: without a leader, only the nodes can be read.
+async fn keep_reading(client: &Client, args: &Args, screen: &watch::Sender<Screen>) {
+    let pause = || tokio::time::sleep(args.every.max(EVERY_MIN));
+    let resources = async {
+        loop {
+            pause().await;
+            let overview = read::first_page(client, &args.prefix).await.map_err(|error| error.to_string());
+            screen.send_modify(|screen| screen.overview = overview);
+        }
     };
-    let read = stream::iter(resources.into_iter().map(|resource| resource.name));
-    let read: Vec<_> = read.map(row).buffered(AT_A_TIME).collect().await;
-    // Some may have been deleted since they were listed.
-    let read = read.into_iter().filter(|row| !matches!(row, Err(Error::NotFound { .. })));
-    let mut rows = read.collect::<Result<Vec<_>, _>>()?;
-    sort(&mut rows);
-    Ok(rows)
-}
-
-async fn keep_reading(client: Client, args: Args, sender: watch::Sender<Reading>) {
-    loop {
-        tokio::time::sleep(args.every.max(Duration::from_millis(100))).await;
-        let reading = read(&client, &args.prefix).await.map_err(|error| error.to_string());
-        // When nobody looks any more, this task is about to be aborted.
-        drop(sender.send_replace(reading));
+    let nodes = async {
+        loop {
+            // A token for some resources does not cover the cluster. Other errors show with the overview.
+            let members = client.cluster().get().await.map(|view| view.members).unwrap_or_default();
+            screen.send_modify(|screen| screen.members = members);
+            pause().await;
+        }
+    };
+    tokio::select! {
+        () = resources => {}
+        () = nodes => {}
     }
 }
 
-async fn show(mut terminal: DefaultTerminal, mut readings: watch::Receiver<Reading>) -> io::Result<()> {
-    let mut events = events();
-    let mut screen = Screen::default();
+async fn show(mut terminal: DefaultTerminal, screen: &watch::Sender<Screen>) -> io::Result<()> {
+    let (mut events, mut changes) = (events(), screen.subscribe());
     loop {
-        screen.update(&readings.borrow_and_update());
-        terminal.draw(|frame| screen.draw(frame))?;
+        terminal.draw(|frame| changes.borrow_and_update().draw(frame))?;
         tokio::select! {
-            changed = readings.changed() => if changed.is_err() { return Ok(()) },
+            _ = changes.changed() => {}
             event = events.recv() => match event {
                 Some(Event::Key(key)) if key.kind != KeyEventKind::Release => match key {
                     KeyEvent { code: KeyCode::Char('q') | KeyCode::Esc, .. } => return Ok(()),
                     KeyEvent { code: KeyCode::Char('c'), modifiers: KeyModifiers::CONTROL, .. } => return Ok(()),
-                    KeyEvent { code: KeyCode::Up | KeyCode::Char('k'), .. } => screen.choose(-1),
-                    KeyEvent { code: KeyCode::Down | KeyCode::Char('j'), .. } => screen.choose(1),
+                    KeyEvent { code: KeyCode::Up | KeyCode::Char('k'), .. } => screen.send_modify(|screen| screen.choose(-1)),
+                    KeyEvent { code: KeyCode::Down | KeyCode::Char('j'), .. } => screen.send_modify(|screen| screen.choose(1)),
                     _ => {}
                 },
                 Some(_) => {}

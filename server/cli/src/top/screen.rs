@@ -2,176 +2,133 @@
 
 use ratatui::{
     Frame,
-    layout::{Constraint, Layout},
-    style::{Color, Modifier, Style, Stylize},
+    layout::{Constraint, Layout, Rect},
+    style::{Color, Modifier, Stylize},
     text::{Line, Span},
-    widgets::{Block, Borders, Cell, Paragraph, Row as TableRow, Table, TableState, Wrap},
+    widgets::{Block, Borders, Cell, Paragraph, Row, Table, TableState, Wrap},
 };
-use tollgate_presentation::{
-    overview::{Fullest, Row},
-    why::State,
-};
+use tollgate_client::v1::{GetOverviewResponse, GrantState, Member, ResourceOverview};
 
-use super::{
-    super::{
-        duration,
-        table::{table, thousands},
-    },
-    Reading,
-};
-
-const HEADINGS: [&str; 7] = ["RESOURCE", "STATE", "FULLEST LIMIT", "USED", "WAITING", "OLDEST", "SLOTS"];
+use super::{cells, header};
 
 /// Of the bar that shows how full a limit is.
-const BAR_CELLS: u64 = 10;
+const BAR_CELLS: usize = 10;
 
 /// Room for the sentences about the chosen resource.
-const SENTENCES_LINES: u16 = 8;
+const SENTENCES_LINES: u16 = 6;
 
-/// The resources, and which of them is chosen.
-#[derive(Default)]
+/// What was read last, and which resource is chosen.
 pub struct Screen {
-    rows: Vec<Row>,
+    /// An error replaces the figures, so that nobody takes old ones for current.
+    pub overview: Result<GetOverviewResponse, String>,
+    pub members: Vec<Member>,
     /// By name: rows change places.
     chosen: Option<String>,
-    problem: Option<String>,
 }
 
 impl Screen {
-    /// Takes what was read. If that failed, the rows stay, and the problem is shown with them.
-    pub fn update(&mut self, reading: &Reading) {
-        self.problem = reading.as_ref().err().cloned();
-        if let Ok(rows) = reading {
-            self.rows.clone_from(rows);
-        }
+    pub fn new(overview: GetOverviewResponse) -> Screen {
+        Screen { overview: Ok(overview), members: Vec::new(), chosen: None }
     }
 
     /// Chooses the row that is so many below.
     pub fn choose(&mut self, below: isize) {
-        let last = self.rows.len().saturating_sub(1);
+        let last = self.rows().len().saturating_sub(1);
         let next = self.place().saturating_add_signed(below).min(last);
-        self.chosen = self.rows.get(next).map(|row| row.name.clone());
-    }
-
-    fn place(&self) -> usize {
-        let is_chosen = |row: &Row| self.chosen.as_ref() == Some(&row.name);
-        self.rows.iter().position(is_chosen).unwrap_or_default()
+        self.chosen = self.rows().get(next).map(|row| row.name.clone());
     }
 
     pub fn draw(&self, frame: &mut Frame<'_>) {
-        let parts = [
-            Constraint::Length(2),
-            Constraint::Min(3),
-            Constraint::Length(SENTENCES_LINES),
-            Constraint::Length(1),
-        ];
-        let [summary, resources, sentences, keys] = Layout::vertical(parts).areas(frame.area());
-        frame.render_widget(self.summary(), summary);
-        let widths = [
-            Constraint::Fill(3),
-            Constraint::Length(9),
-            Constraint::Fill(2),
-            Constraint::Length(16),
-            Constraint::Length(9),
-            Constraint::Length(8),
-            Constraint::Length(7),
-        ];
-        let table = Table::new(self.rows.iter().map(table_row), widths)
-            .header(TableRow::new(HEADINGS).style(Modifier::BOLD))
+        let mut lines = header::nodes(&self.members);
+        match &self.overview {
+            Ok(overview) => {
+                lines.push(header::totals(overview));
+                lines.extend(overview.notices.iter().map(|notice| Line::raw(notice.as_str()).red()));
+            }
+            Err(problem) => lines.push(Line::raw(format!("no figures: {problem}")).red()),
+        }
+        let width = usize::from(frame.area().width.max(1));
+        let height = lines.iter().map(|line| line.width().div_ceil(width)).sum::<usize>() + 1;
+        let parts = [Constraint::Length(height as u16), Constraint::Fill(1), Constraint::Length(1)];
+        let [above, middle, below] = Layout::vertical(parts).areas(frame.area());
+        frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }), above);
+        let mut keys = "↑ ↓ select   q quit".to_owned();
+        if let Ok(overview) = &self.overview {
+            self.draw_tables(frame, overview, middle);
+            if !overview.next_page_token.is_empty() {
+                keys +=
+                    &format!("   these are the first {}; --prefix finds others", overview.resources.len());
+            }
+        }
+        frame.render_widget(Line::raw(keys).dim(), below);
+    }
+
+    fn draw_tables(&self, frame: &mut Frame<'_>, overview: &GetOverviewResponse, area: Rect) {
+        let proxies = cells::proxies(&overview.proxies);
+        // With its border and its headings.
+        let proxies_height =
+            proxies.as_ref().map_or(0, |_| (overview.proxies.len() as u16 + 2).min(area.height / 3));
+        let parts =
+            [Constraint::Fill(1), Constraint::Length(SENTENCES_LINES), Constraint::Length(proxies_height)];
+        let [resources, sentences, proxies_area] = Layout::vertical(parts).areas(area);
+        let figures = [16, 9, 8, 7, 7].map(Constraint::Length);
+        let widths =
+            [Constraint::Fill(3), Constraint::Length(9), Constraint::Fill(2)].into_iter().chain(figures);
+        let table = Table::new(overview.resources.iter().map(table_row), widths)
+            .header(Row::new(cells::HEADINGS).style(Modifier::BOLD))
             .row_highlight_style(Modifier::REVERSED);
         let mut state = TableState::default().with_selected(Some(self.place()));
         frame.render_stateful_widget(table, resources, &mut state);
-        if let Some(row) = self.rows.get(self.place()) {
-            let lines: Vec<_> =
-                row.explanation.sentences.iter().map(|sentence| Line::raw(sentence.as_str())).collect();
+        if let Some(row) = overview.resources.get(self.place()) {
+            let lines: Vec<_> = row.sentences.iter().map(|sentence| Line::raw(sentence.as_str())).collect();
             let block = Block::new().borders(Borders::TOP).title(row.name.as_str().bold());
             frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }).block(block), sentences);
         }
-        frame.render_widget(Line::raw("↑ ↓ select   q quit").dim(), keys);
+        if let Some(proxies) = proxies {
+            let title = format!("proxied upstreams: {}", overview.proxies.len());
+            let block = Block::new().borders(Borders::TOP).title(title.bold());
+            frame.render_widget(Paragraph::new(proxies).block(block), proxies_area);
+        }
     }
 
-    fn summary(&self) -> Line<'_> {
-        if let Some(problem) = &self.problem {
-            return Line::raw(format!("not up to date: {problem}")).red();
-        }
-        if self.rows.is_empty() {
-            return Line::raw("no resources; create some with `tollgate resource apply -f FILE`");
-        }
-        let number = |is: fn(&Row) -> bool| self.rows.iter().filter(|row| is(row)).count();
-        let part = |number: u64, what: &str, color: Color| {
-            let style = if number == 0 { Style::new() } else { Style::new().fg(color).bold() };
-            [Span::styled(thousands(number), style), Span::raw(format!(" {what}   "))]
-        };
-        let stopped = number(|row| row.explanation.state == State::Stopped) as u64;
-        let waiting = self.rows.iter().map(|row| row.waiting).sum();
-        let parts = [
-            part(self.rows.len() as u64, "resources", Color::Reset),
-            part(stopped, "stopped", Color::Red),
-            part(number(|row| row.failing) as u64, "with a vendor that fails", Color::Red),
-            part(number(Row::is_near) as u64, "near a limit", Color::Yellow),
-            part(waiting, "requests wait", Color::Yellow),
-        ];
-        Line::from(parts.concat())
+    fn rows(&self) -> &[ResourceOverview] {
+        self.overview.as_ref().map_or(&[], |overview| &overview.resources)
+    }
+
+    fn place(&self) -> usize {
+        self.rows().iter().position(|row| self.chosen.as_ref() == Some(&row.name)).unwrap_or_default()
     }
 }
 
-fn table_row(row: &Row) -> TableRow<'_> {
-    let color = match row.explanation.state {
-        State::Stopped => Color::Red,
-        State::Limited => Color::Yellow,
-        State::Granting => Color::Green,
+fn table_row(row: &ResourceOverview) -> Row<'_> {
+    let color = match row.state() {
+        GrantState::Stopped => Color::Red,
+        GrantState::Limited | GrantState::Unspecified => Color::Yellow,
+        GrantState::Granting => Color::Green,
     };
-    let [name, state, limit, used, waiting, oldest, held] = cells(row);
+    let [name, state, limit, used, waiting, oldest, held, failed] = cells::resource(row);
     let bar = row.fullest.as_ref().map(|fullest| {
-        let filled = (fullest.percent.min(100) * BAR_CELLS).div_ceil(100) as usize;
-        format!("{}{} ", "█".repeat(filled), "░".repeat(BAR_CELLS as usize - filled))
+        let filled = (cells::percent(fullest).min(100) as usize * BAR_CELLS).div_ceil(100);
+        let bar = format!("{}{} ", "█".repeat(filled), "░".repeat(BAR_CELLS - filled));
+        Span::styled(bar, if fullest.near { Color::Yellow } else { Color::Cyan })
     });
-    let used = Line::from(vec![
-        Span::styled(bar.unwrap_or_default(), used_color(row.fullest.as_ref())),
-        used.into(),
-    ]);
-    TableRow::new([
+    Row::new([
         Cell::from(name),
         Cell::from(state).style(color),
         Cell::from(limit),
-        Cell::from(used),
+        Cell::from(Line::from(vec![bar.unwrap_or_default(), used.into()])),
         Cell::from(waiting),
         Cell::from(oldest),
         Cell::from(held),
+        Cell::from(failed).style(if row.failing { Color::Red } else { Color::Reset }),
     ])
-}
-
-fn used_color(fullest: Option<&Fullest>) -> Color {
-    if fullest.is_some_and(|fullest| fullest.near) { Color::Yellow } else { Color::Cyan }
-}
-
-/// The same as a table of text, for pipes.
-pub fn plain(rows: &[Row]) -> String {
-    table(HEADINGS, &rows.iter().map(cells).collect::<Vec<_>>())
-}
-
-fn cells(row: &Row) -> [String; 7] {
-    let limit = row.fullest.as_ref().map(|fullest| match fullest.scope_value.as_str() {
-        "" => fullest.limit.clone(),
-        value => format!("{} of {value}", fullest.limit),
-    });
-    let used = row.fullest.as_ref().map(|fullest| format!("{}%", fullest.percent));
-    let oldest = if row.waiting == 0 { "-".to_owned() } else { duration::human(row.oldest_wait) };
-    [
-        row.name.clone(),
-        row.explanation.state.word().to_owned(),
-        limit.unwrap_or_else(|| "-".to_owned()),
-        used.unwrap_or_else(|| "-".to_owned()),
-        thousands(row.waiting),
-        oldest,
-        thousands(row.held as u64),
-    ]
 }
 
 #[cfg(test)]
 mod tests {
     use ratatui::{Terminal, backend::TestBackend};
-    use tollgate_client::v1::{GetResourceUsageResponse, Pause, Resource};
+    use tollgate_client::v1::{GetResourceUsageResponse, Pause, ProxyOverview, Resource};
+    use tollgate_presentation::overview::{Summary, row, totals};
 
     use super::*;
 
@@ -181,32 +138,40 @@ mod tests {
         terminal.backend().to_string()
     }
 
-    fn rows() -> Vec<Row> {
+    fn overview() -> GetOverviewResponse {
         let resource = Resource { name: "b".into(), pause: Some(Pause::default()), ..Resource::default() };
         let paused = GetResourceUsageResponse { resource: Some(resource), waiting: 3, ..Default::default() };
-        vec![Row::new("a", &GetResourceUsageResponse::default()), Row::new("b", &paused)]
+        let resources = vec![row("a", &GetResourceUsageResponse::default(), 0), row("b", &paused, 0)];
+        let totals = Some(totals(resources.iter().map(Summary::from)));
+        let proxies = vec![ProxyOverview { address: "host:7680".into(), ..Default::default() }];
+        GetOverviewResponse { resources, totals, proxies, ..Default::default() }
     }
 
     #[test]
     fn the_chosen_resource_is_explained_also_when_rows_change_places() {
-        let mut screen = Screen::default();
-        screen.update(&Ok(rows()));
+        let mut screen = Screen::new(overview());
         assert!(drawn(&screen).contains("Permits are granted"));
         screen.choose(1);
         screen.choose(1);
         assert!(drawn(&screen).contains("Nothing is granted until somebody resumes it"));
-        screen.update(&Ok(rows().into_iter().rev().collect()));
+        screen.overview.as_mut().unwrap().resources.reverse();
         let text = drawn(&screen);
         assert!(text.contains("Nothing is granted until somebody resumes it"), "{text}");
-        assert!(text.contains("2 resources   1 stopped"), "{text}");
+        assert!(text.contains("2 resources   1 stopped") && text.contains("host:7680"), "{text}");
     }
 
     #[test]
-    fn what_was_read_stays_when_no_node_answers() {
-        let mut screen = Screen::default();
-        screen.update(&Ok(rows()));
-        screen.update(&Err("no node answers".into()));
+    fn an_error_replaces_the_figures_and_a_dead_leader_has_its_reason() {
+        let mut screen = Screen::new(overview());
+        screen.overview = Err("no node answers".into());
+        screen.members = vec![Member {
+            id: 1,
+            leader: true,
+            unreachable_because: "a:1: refused".into(),
+            ..Member::default()
+        }];
         let text = drawn(&screen);
-        assert!(text.contains("not up to date: no node answers") && text.contains("stopped"), "{text}");
+        assert!(text.contains("no figures: no node answers") && !text.contains("granting"), "{text}");
+        assert!(text.contains("✕ node 1: unreachable at a:1: refused") && !text.contains("leads"), "{text}");
     }
 }

@@ -2,15 +2,17 @@
 
 use super::{Limiter, usage};
 use crate::{
-    model::{DenialReason, Label, LimitFigures, Nanos, PaceStatus, ResourceName, Scope, Stamp},
-    state::{Gate, ResourceState, Resources},
+    model::{
+        DenialReason, Label, LimitFigures, Nanos, PaceStatus, ResourceName, ResourceUsage, Scope, Stamp,
+    },
+    state::{Gate, ResourceState},
 };
 
 /// A copy of all resources. It shares with the state what neither has changed since.
 #[derive(Clone, Debug, Default)]
 pub struct ResourcesCopy {
-    resources: Resources,
-    now: Stamp,
+    /// Has only the time, the resources and the records of permits.
+    limiter: Limiter,
 }
 
 /// A resource in a few figures, however many counters it has.
@@ -25,6 +27,8 @@ pub struct ResourceFigures {
     pub stopped: Vec<(Label, DenialReason)>,
     /// The keys that are paced; empty: the resource as a whole.
     pub paced: Vec<(Label, PaceStatus)>,
+    /// Whether a circuit counts failures, or is not closed.
+    pub has_circuit_failures: bool,
     /// The longest wait of calls that the vendor refused while others go on; zero if they are only paced, none if there are none.
     pub refused_wait: Option<Nanos>,
 }
@@ -32,14 +36,27 @@ pub struct ResourceFigures {
 impl Limiter {
     /// All resources, as they are at `stamp`.
     pub fn copy_resources(&self, stamp: Stamp) -> ResourcesCopy {
-        ResourcesCopy { resources: self.resources.clone(), now: self.now.max(stamp) }
+        let (resources, permits) = (self.resources.clone(), self.permits.copy_records());
+        ResourcesCopy {
+            limiter: Limiter { now: self.now.max(stamp), resources, permits, ..Limiter::default() },
+        }
     }
 }
 
 impl ResourcesCopy {
     /// The figures of each resource, by name.
     pub fn figures(&self) -> impl Iterator<Item = ResourceFigures> {
-        self.resources.iter().map(|state| figures(state, self.now))
+        self.limiter.resources.iter().map(|state| figures(state, self.limiter.now))
+    }
+
+    /// All figures of one resource, as [`Limiter::usage`] gives them.
+    pub fn usage(
+        &self,
+        name: &ResourceName,
+        max_scope_values: usize,
+        max_held: usize,
+    ) -> Option<ResourceUsage> {
+        self.limiter.usage(self.limiter.now, name, None, max_scope_values, max_held)
     }
 }
 
@@ -52,14 +69,18 @@ fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
         Gate::Open | Gate::Shut { reason: DenialReason::Paced { .. }, .. } => None,
         Gate::Shut { reason, .. } => Some((key.clone(), reason)),
     });
-    let conditions = state.conditions.describe(definition, now.cluster).into_iter();
+    let conditions = state.conditions.describe(definition, now.cluster);
     let refused = state.refused.describe(now.cluster).into_iter();
     let waits = refused.map(|refused| refused.pause.and_then(|pause| pause.left).unwrap_or(Nanos::ZERO));
     ResourceFigures {
         name: definition.name.clone(),
         limits: (0..state.limits.len()).map(|at| limit(state, at, now)).collect(),
         stopped: stopped.collect(),
-        paced: conditions.filter_map(|condition| Some((condition.key, condition.pace?))).collect(),
+        has_circuit_failures: conditions.iter().any(|condition| condition.circuit.is_some()),
+        paced: conditions
+            .into_iter()
+            .filter_map(|condition| Some((condition.key, condition.pace?)))
+            .collect(),
         refused_wait: waits.max(),
     }
 }

@@ -37,6 +37,7 @@ impl Limiter {
             budgets: budget_usage::budgets(state, &wanted, max_scope_values, now),
             consumers: self.consumers(state, now),
             waiting: 0,
+            storage_full: false,
         })
     }
 

@@ -29,6 +29,9 @@ pub struct ResourceUsage {
     /// requests of consumers.
     #[cbor(n(6), default)]
     pub waiting: u64,
+    /// The leader has no room on its disk, and grants nothing. The leader fills in this field, too.
+    #[cbor(n(7), default)]
+    pub storage_full: bool,
 }
 
 /// The live figures of a budget.

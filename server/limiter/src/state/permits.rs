@@ -136,6 +136,11 @@ pub(crate) struct Permits {
 }
 
 impl Permits {
+    /// A copy in which records can be looked up, without the indexes that only changes need.
+    pub(crate) fn copy_records(&self) -> Permits {
+        Permits { leased: self.leased.clone(), settleable: self.settleable.clone(), ..Permits::default() }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.leased.len() + self.settleable.len()
     }

@@ -1,14 +1,18 @@
 //! Answers as JSON, for the command line and for the plain routes of the clients' port: one form for both. Field names are those of
 //! the API; durations are in seconds.
 
+mod cluster;
 mod decision;
 mod history;
+mod overview;
 mod plan;
 mod usage;
 
 pub use self::{
+    cluster::{cluster, member},
     decision::{budget_cause, denied, granted, shared_result},
     history::history,
+    overview::overview,
     plan::{done_at, plan},
     usage::usage,
 };

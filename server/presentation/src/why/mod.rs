@@ -13,9 +13,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tollgate_proto::v1::{CounterFigures, GetResourceUsageResponse};
 
-use crate::text::{
-    duration::{self, from_wire},
-    thousands,
+use crate::{
+    health::STORAGE_FULL,
+    text::{
+        duration::{self, from_wire},
+        thousands,
+    },
 };
 
 /// A request that waits no longer than this is not stuck: a limit that has room again by then works as it should.
@@ -49,7 +52,10 @@ struct Obstacle {
 
 /// Explains the figures of a resource.
 pub fn explain(usage: &GetResourceUsageResponse) -> Explanation {
-    let mut obstacles = vendor::obstacles(usage);
+    let storage =
+        usage.storage_full.then(|| Obstacle { state: State::Stopped, sentence: STORAGE_FULL.to_owned() });
+    let mut obstacles = Vec::from_iter(storage);
+    obstacles.extend(vendor::obstacles(usage));
     obstacles.extend(limits::obstacles(usage));
     obstacles.extend(shares::obstacles(usage));
     // Those that are as bad stay in this order, which goes from the whole resource to its parts.

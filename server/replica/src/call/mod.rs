@@ -1,6 +1,7 @@
 //! The calls to a replica, their replies and the refusals. They are passed through the handle, and on the stream on which a
 //! follower forwards calls to the leader. Encoded by `minicbor` with numbered fields, as the log is.
 
+mod activity;
 mod error;
 mod open;
 mod reply;
@@ -15,6 +16,7 @@ use tollgate_limiter::{
 };
 
 pub use self::{
+    activity::{Activity, ProxyReport, ProxyUpstream, QueueSummary},
     error::{FullQueue, MemberRefusal, ReplicaError},
     open::{CallNumber, OpenCall},
     reply::{ClusterView, MemberChange, MemberView, Reply},
@@ -83,6 +85,9 @@ pub enum Call {
     /// that data directory at the member's peer address.
     #[n(16)]
     Admit(#[n(0)] Member),
+    /// List a proxy in the leader's [`Activity`] for some seconds. Nothing is written.
+    #[n(12)]
+    ReportProxy(#[n(0)] Box<ProxyReport>),
 }
 
 /// How long a request may wait for its turn. The time counts from the first try, even if another node led then.
@@ -145,7 +150,7 @@ impl Call {
     pub fn is_repeatable(&self) -> bool {
         match self {
             Call::OfToken { call, .. } => call.is_repeatable(),
-            Call::Query(_) => true,
+            Call::Query(_) | Call::ReportProxy(_) => true,
             Call::Command { command: Command::Acquire(acquire), .. } => acquire.request_id.is_some(),
             // The client counts its lease from the first try, so a later renewal only errs on the safe side.
             Call::Command { command: Command::Renew(_), .. } => true,
@@ -209,6 +214,7 @@ impl Call {
             Call::Admit(_) => LogVersion::NODES_NUMBER_THEMSELVES,
             Call::OfToken { call, .. } => call.needed_rules().max(LogVersion::TOKENS),
             Call::Query(Query::History { .. }) => LogVersion::HISTORY,
+            Call::Query(Query::Activity) | Call::ReportProxy(_) => LogVersion::LEADER_REPORTS_ACTIVITY,
             _ => LogVersion::FIRST,
         }
     }
@@ -313,4 +319,7 @@ pub enum Query {
         #[n(2)]
         within: Vec<ResourcePattern>,
     },
+    /// What only the leader knows of all resources.
+    #[n(12)]
+    Activity,
 }

@@ -7,7 +7,7 @@ use tollgate_limiter::{
     StoredResource, WorkEstimate, WorkRejection,
 };
 
-use super::MemberRefusal;
+use super::{Activity, MemberRefusal};
 use crate::members::{Member, NodeId};
 
 /// The reply to a call. It is moved many times, so large parts are boxed.
@@ -58,6 +58,12 @@ pub enum Reply {
     /// To [`Call::CountWork`](super::Call::CountWork).
     #[n(9)]
     WorkCounted,
+    /// To [`Query::Activity`](super::Query::Activity).
+    #[n(12)]
+    Activity(#[n(0)] Box<Activity>),
+    /// To [`Call::ReportProxy`](super::Call::ReportProxy).
+    #[n(13)]
+    ProxyListed,
 }
 
 /// The answer to what was decided at once.
@@ -153,4 +159,10 @@ pub struct MemberView {
     /// The highest rules that it knows; `None` if it has not said so.
     #[n(4)]
     pub rules: Option<LogVersion>,
+    /// It is reachable, and has less room on its disk than its reserve.
+    #[cbor(n(5), default)]
+    pub disk_is_low: bool,
+    /// How far its wall clock is at least ahead of this node's; negative: behind. `None` without a fresh reading.
+    #[n(6)]
+    pub clock_offset_ns: Option<i64>,
 }

@@ -90,11 +90,14 @@ impl<C> Replica<C> {
                 Query::Estimate(work) => {
                     work.steps.iter().try_for_each(|step| check_on(token, Reading, &step.resource))
                 }
-                Query::Cluster | Query::ClusterHere | Query::FeedbackRulesHere(_) => {
+                Query::Cluster | Query::ClusterHere | Query::FeedbackRulesHere(_) | Query::Activity => {
                     check_everywhere(token, Reading)
                 }
             },
             Call::CountWork(work) => check_on(token, Permits, &work.resource),
+            Call::ReportProxy(report) => {
+                report.upstreams.iter().try_for_each(|upstream| check_on(token, Permits, &upstream.resource))
+            }
             Call::AddMember(_)
             | Call::Admit(_)
             | Call::MoveMember(_)

@@ -19,6 +19,7 @@ use super::{
         members::{Incarnation, NodeId},
     },
     Effect, Replica,
+    activity::Proxies,
     in_flight::CommandsByResource,
     membership::{PendingChange, RequestedRemoval},
     packing::Draft,
@@ -51,6 +52,7 @@ pub(super) struct Leadership<C> {
     /// The commands for the next entries, with their calls. The leader's own commands have none.
     pub queue: VecDeque<(Command, Option<OpenCall<C>>)>,
     pub waiters: Waiters<C>,
+    pub proxies: Proxies,
     pub proposals: VecDeque<Proposal<C>>,
     pub registrations: Vec<(Registration, Option<C>)>,
     /// An entry is needed even without commands, for its stamp: a lease ran out, or a new cluster has its first time.
@@ -81,6 +83,7 @@ impl<C> Leadership<C> {
             removal: None,
             queue: VecDeque::new(),
             waiters: Waiters::default(),
+            proxies: Proxies::default(),
             proposals: VecDeque::new(),
             registrations: Vec::new(),
             needs_entry: false,
@@ -113,7 +116,7 @@ impl<C> Leadership<C> {
 impl<C> Replica<C> {
     /// A call has arrived. It is queued or refused; nothing is proposed yet.
     pub(super) fn handle_call(&mut self, call: Call, mut open: OpenCall<C>, now: ClockReading) {
-        if let Some(reply) = self.reply_from_here(&call) {
+        if let Some(reply) = self.reply_from_here(&call, now) {
             return self.reply(open.caller, Ok(reply));
         }
         if call.counts_work() {
@@ -141,6 +144,7 @@ impl<C> Replica<C> {
         };
         match call {
             Call::Query(query) => leadership.reads.queue(Read::Query(query), open.caller),
+            Call::ReportProxy(report) => self.list_proxy(*report, token, open.caller, now.monotonic),
             // A handover writes nothing here, and helps when the disk is full.
             Call::TransferLeadership(to) => self.transfer_leadership(to, open.caller),
             _ if self.disk_is_low => self.reply(open.caller, Err(ReplicaError::StorageFull)),

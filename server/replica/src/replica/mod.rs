@@ -13,6 +13,7 @@
 //! * [`ready`]: processes Raft's `Ready` (messages, writes, committed entries), and the moment at which each part may leave.
 //! * [`apply`]: applies committed entries to the machine, and replies with its answers.
 //! * [`queue_figures`]: the waiting requests in a resource's usage figures.
+//! * [`activity`]: waiting requests and running proxies, for the overview.
 //! * [`queue_samples`]: how many requests wait, told to the log for the history.
 //! * [`reads`]: queries, answered once a quorum has confirmed that this node leads.
 //! * [`upgrade`]: which rules all members know, so that the log can follow them.
@@ -34,6 +35,7 @@
 //! **Invariant:** a leader replies to nothing before it has applied the first entry of its own term.
 
 mod access;
+mod activity;
 mod admission;
 mod apply;
 mod apply_observer;

@@ -88,10 +88,10 @@ impl<C> Reads<C> {
 
 impl<C> Replica<C> {
     /// The reply to what any node may answer by itself.
-    pub(super) fn reply_from_here(&self, call: &Call) -> Option<Reply> {
+    pub(super) fn reply_from_here(&self, call: &Call, now: ClockReading) -> Option<Reply> {
         let Call::Query(query) = call else { return None };
         match query {
-            Query::ClusterHere => Some(Reply::Cluster(Box::new(self.view()))),
+            Query::ClusterHere => Some(Reply::Cluster(Box::new(self.view_with_clocks(now)))),
             // The grant of a permit that is unknown here may not have been applied yet: that is for the leader to say, or the same words of
             // a vendor would mean one thing there and another here.
             Query::FeedbackRulesHere(called) => self
@@ -131,14 +131,14 @@ impl<C> Replica<C> {
         while let Some(reads) = self.leadership.as_mut().and_then(|l| l.reads.take_answerable(applied)) {
             for (read, caller) in reads {
                 match read {
-                    Read::Query(query) => self.answer_query(query, moment, caller),
+                    Read::Query(query) => self.answer_query(query, moment, now, caller),
                     Read::Refused(refused) => self.reply(caller, *refused),
                 }
             }
         }
     }
 
-    fn answer_query(&mut self, query: Query, moment: QueueTime, caller: C) {
+    fn answer_query(&mut self, query: Query, moment: QueueTime, now: ClockReading, caller: C) {
         let limiter = self.machine.limiter();
         let stamp = moment.stamp;
         let reply = match query {
@@ -153,6 +153,7 @@ impl<C> Replica<C> {
                     limiter.usage(stamp, &name, scope_value.as_ref(), counters_max, HELD_SLOTS_MAX);
                 if let Some(usage) = &mut usage {
                     self.add_waiting(usage, moment);
+                    usage.storage_full = self.disk_is_low;
                 }
                 Reply::Usage(usage.map(Box::new))
             }
@@ -161,10 +162,11 @@ impl<C> Replica<C> {
                     self.machine.history().view(resource.as_ref(), &within, period, limiter.now().max(stamp));
                 Reply::History(Box::new(view))
             }
-            Query::Cluster | Query::ClusterHere => Reply::Cluster(Box::new(self.view())),
+            Query::Cluster | Query::ClusterHere => Reply::Cluster(Box::new(self.view_with_clocks(now))),
             Query::FeedbackRulesHere(called) => {
                 Reply::FeedbackRules(Box::new(self.feedback_rules(&called).unwrap_or_default()))
             }
+            Query::Activity => Reply::Activity(Box::new(self.activity(moment))),
             Query::Estimate(work) => return self.plan(work, moment, caller),
         };
         self.reply(caller, Ok(reply));

@@ -6,6 +6,7 @@ use super::{
     super::{
         backup::StateCopy,
         call::{ClusterView, MemberView},
+        clock::ClockReading,
         handle::Status,
         members::NodeId,
     },
@@ -71,15 +72,28 @@ impl<C> Replica<C> {
         }
     }
 
+    /// The same, with the offsets of the members' wall clocks.
+    pub(super) fn view_with_clocks(&self, now: ClockReading) -> ClusterView {
+        let mut view = self.view();
+        for seen in &mut view.members {
+            seen.clock_offset_ns = self.clock.offset_ns(seen.member.id, now);
+        }
+        view
+    }
+
     pub(super) fn member_view(&self, id: NodeId) -> Option<MemberView> {
         let is_this = id == self.config.id;
         let progress = self.node.raft.prs().get(id).filter(|_| self.leadership.is_some());
+        // A peer's first beat brings both its rules and the state of its disk.
+        let is_low = |peer: PeerState| peer.rules.is_some() && !peer.has_disk_room;
         Some(MemberView {
             member: self.machine.members().by_id.get(&id)?.clone(),
             voter: self.machine.voters().contains(&id),
             reachable: is_this || self.recent_peer(id).is_some(),
             matched_index: progress.map_or(0, |progress| progress.matched),
             rules: self.known_rules(id),
+            disk_is_low: if is_this { self.disk_is_low } else { self.recent_peer(id).is_some_and(is_low) },
+            clock_offset_ns: None,
         })
     }
 

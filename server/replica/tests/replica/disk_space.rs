@@ -1,7 +1,7 @@
 //! Disks that have less room than their reserve.
 
 use tollgate_replica::{
-    call::{Call, MemberChange, ReplicaError, Reply},
+    call::{Call, MemberChange, Query, ReplicaError, Reply},
     members::NodeId,
     replica::Event,
 };
@@ -195,4 +195,20 @@ fn a_low_leader_that_shuts_down_hands_over_to_one_with_room() {
         wait_for_leader(&mut cluster, &[with_room]);
         granted(&cluster.ask(acquire("")));
     });
+}
+
+#[test]
+fn the_leader_sees_the_low_disks_and_wrong_clocks_of_others() {
+    let (mut cluster, leader) = settled(1);
+    let [ahead, behind] = followers(leader).collect::<Vec<_>>()[..] else { panic!("three nodes") };
+    set_low(&mut cluster, [ahead], true);
+    cluster.set_wall_error(ahead, 5_400);
+    cluster.set_wall_error(behind, -60_900);
+    cluster.run(1_000);
+    let Reply::Cluster(view) = cluster.ask(Call::Query(Query::Cluster)) else { panic!("no view") };
+    let seen = |id: NodeId| {
+        let member = &view.members[id as usize - 1];
+        (member.disk_is_low, member.clock_offset_ns.unwrap() / 1_000_000_000)
+    };
+    assert_eq!([leader, ahead, behind].map(seen), [(false, 0), (true, 5), (false, -60)]);
 }

@@ -33,8 +33,10 @@ pub fn welcome(
         .collect();
     let nodes = table(["NODE", "PROCESS", "CLIENTS", "METRICS", "LOG", ""], &rows);
     let pid = pids.get(&leader).map_or_else(|| "PID".to_owned(), u32::to_string);
+    let scheme = if layout.tls { "https" } else { "http" };
     format!(
-        "{nodes}\n\nSample resources: {}\n{proxy}\n\nTry in another terminal:\n{}\n\nCtrl-C stops the cluster; its data stays.",
+        "{nodes}\n\nDashboard: {scheme}://{}/\nSample resources: {}\n{proxy}\n\nTry in another terminal:\n{}\n\nCtrl-C stops the cluster; its data stays.",
+        layout.client_address(1),
         samples.join(", "),
         lines(layout, &pid),
     )

@@ -47,7 +47,8 @@ pub fn member_id(field: &str, id: NodeId) -> Result<NodeId, Invalid> {
 }
 
 /// The cluster as one node sees it.
-pub fn cluster(node: &Node, view: ClusterView) -> v1::GetClusterResponse {
+pub fn cluster(node: &Node, mut view: ClusterView) -> v1::GetClusterResponse {
+    offset_from_median(&mut view.members);
     v1::GetClusterResponse {
         cluster: node.cluster.to_string(),
         leader_id: view.leader,
@@ -79,5 +80,59 @@ pub fn member(seen: MemberView, leader: NodeId, node: &Node) -> v1::Member {
         matched_index: seen.matched_index,
         version: node.versions.of(id),
         rules: seen.rules.map_or(0, |rules| rules.0),
+        disk_is_low: seen.disk_is_low,
+        clock_offset: seen.clock_offset_ns.map(signed_duration),
+    }
+}
+
+/// Makes clock offsets relative to the median, so that a leader with a wrong clock does not blame all other nodes. Of two
+/// medians, the one nearer to the leader's clock counts.
+fn offset_from_median(members: &mut [MemberView]) {
+    let mut offsets: Vec<_> = members.iter().filter_map(|seen| seen.clock_offset_ns).collect();
+    offsets.sort_unstable();
+    let middle = [offsets.len().saturating_sub(1) / 2, offsets.len() / 2].map(|place| offsets.get(place));
+    let Some(median) = middle.into_iter().flatten().min_by_key(|offset| offset.unsigned_abs()) else {
+        return;
+    };
+    for offset in members.iter_mut().filter_map(|seen| seen.clock_offset_ns.as_mut()) {
+        *offset = offset.saturating_sub(*median);
+    }
+}
+
+fn signed_duration(nanos: i64) -> prost_types::Duration {
+    const NANOS_PER_SECOND: i64 = 1_000_000_000;
+    prost_types::Duration { seconds: nanos / NANOS_PER_SECOND, nanos: (nanos % NANOS_PER_SECOND) as i32 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_that_differs_from_the_others_is_the_wrong_one() {
+        let request = v1::AddMemberRequest {
+            id: 1,
+            peer_address: "a:1".into(),
+            client_address: "a:2".into(),
+            ..Default::default()
+        };
+        let seen = |clock_offset_ns| MemberView {
+            member: new_member(request.clone()).unwrap(),
+            voter: true,
+            reachable: true,
+            matched_index: 0,
+            rules: None,
+            disk_is_low: false,
+            clock_offset_ns,
+        };
+        for (from_leader, from_median) in [
+            ([Some(0), Some(-9), Some(-9)], [Some(9), Some(0), Some(0)]),
+            ([Some(0), Some(-9), None], [Some(0), Some(-9), None]),
+            ([None; 3], [None; 3]),
+        ] {
+            let mut members = from_leader.map(seen);
+            offset_from_median(&mut members);
+            assert_eq!(members.map(|seen| seen.clock_offset_ns), from_median);
+        }
     }
 }

@@ -11,6 +11,7 @@ pub mod coalesce;
 pub mod decision;
 pub mod feedback;
 pub mod history;
+pub mod overview;
 pub mod permit;
 pub mod plan;
 pub mod resource;

@@ -159,6 +159,7 @@ fn figures_stay_small_enough_to_be_read() {
         budgets: vec![budget; 32],
         consumers: vec![consumer; 1_000],
         waiting: 0,
+        storage_full: false,
     };
     let figures = usage::figures(usage);
     assert!(figures.encoded_len() < 4 << 20 && figures.held.len() > 1_000);

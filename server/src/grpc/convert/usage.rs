@@ -16,7 +16,8 @@ use super::{
     permit::permit_id,
 };
 
-const SCOPE_VALUES: u32 = 100;
+/// Counters of each limit, unless the request asks for another number.
+pub const SCOPE_VALUES: u32 = 100;
 const SCOPE_VALUES_MAX: u64 = 1_000;
 
 /// Clients read messages of up to 4 MiB unless told otherwise; the counters need room beside the slots.
@@ -55,6 +56,7 @@ pub fn figures(usage: ResourceUsage) -> v1::GetResourceUsageResponse {
         budgets: usage.budgets.into_iter().map(budget).collect(),
         consumers: fitting(usage.consumers.into_iter().map(consumer_figures), CONSUMERS_BYTES_MAX),
         waiting: usage.waiting,
+        storage_full: usage.storage_full,
     }
 }
 

@@ -109,6 +109,7 @@ impl Rig {
             contacts: Contacts::default(),
             presets: Arc::new(presets),
             allowed_hosts: Arc::default(),
+            client_scheme: "http",
             redirect_clients: true,
             access: Arc::new(access),
             traces: Traces::default(),

@@ -8,9 +8,13 @@ const choice = (name, label, options) => [
   el("select", { id: name, name }, options.map(([value, text]) => el("option", { value }, text))),
 ];
 
+/** A button is for a resource, or for a part of it: a key or a permit. */
+const named = (name, key) => (key ? `key ${key} of ${name}` : name);
+const target = (name, key) => ({ name, ...(key && { key }) });
+
 const ACTIONS = {
   pause: {
-    question: (what) => `Pause ${what}?`,
+    question: (name, key) => `Pause ${named(name, key)}?`,
     effect: "No permits are granted until it ends. Permits that were granted go on.",
     fields: () => [
       choice("duration", "For", [["600s", "10 minutes"], ["3600s", "1 hour"], ["86400s", "1 day"], ["", "until it is resumed"]]),
@@ -18,31 +22,38 @@ const ACTIONS = {
       el("input", { id: "reason", name: "reason", maxlength: 200, autocomplete: "off" }),
     ],
     method: "ResourceService/PauseResource",
-    request: ({ duration, reason }) => ({ ...(duration && { duration }), reason }),
+    request: (name, key, { duration, reason }) => ({ ...target(name, key), ...(duration && { duration }), reason }),
   },
   resume: {
-    question: (what) => `Resume ${what}?`,
+    question: (name, key) => `Resume ${named(name, key)}?`,
     effect: "This ends its pause, and all that came of the vendor's answers: waits, open circuits, slow rates and lowered limits.",
     fields: () => [],
     method: "ResourceService/ResumeResource",
-    request: () => ({}),
+    request: target,
   },
   key: {
-    question: (what) => `Change ${what}?`,
+    question: (name, key) => `Change ${named(name, key)}?`,
     effect: "Draining: no new permit takes the key, and those that have it finish. Disabled: they are not renewed either.",
     fields: () => choice("state", "It becomes", [["KEY_STATE_ACTIVE", "active"], ["KEY_STATE_DRAINING", "draining"], ["KEY_STATE_DISABLED", "disabled"]]),
     method: "ResourceService/SetKeyState",
-    request: ({ state }) => ({ state }),
+    request: (name, key, { state }) => ({ ...target(name, key), state }),
+  },
+  release: {
+    question: (name, permit) => `Release permit ${permit} of ${name}?`,
+    effect: "Its slots go to other workers. Do this only if its worker is gone: a call that still runs would exceed the limit.",
+    fields: () => [],
+    method: "PermitService/ReleasePermit",
+    request: (_, permitId) => ({ permitId }),
   },
 };
 
 /** Asks, and does it if the answer is yes. Returns when the dialog is closed. */
-export function perform(dialog, { action, name, of: key = "" }) {
+export function perform(dialog, { action, name, of: part = "" }) {
   const { question, effect, fields, method, request } = ACTIONS[action];
   const form = el(
     "form",
     { method: "dialog" },
-    el("h2", { id: "question" }, question(key ? `key ${key} of ${name}` : name)),
+    el("h2", { id: "question" }, question(name, part)),
     el("p", {}, effect),
     fields(),
     el("p", { class: "refusal", role: "alert" }),
@@ -54,7 +65,7 @@ export function perform(dialog, { action, name, of: key = "" }) {
     event.preventDefault();
     const stated = Object.fromEntries(new FormData(form));
     try {
-      await call(method, { name, ...(key && { key }), ...request(stated) });
+      await call(method, request(name, part, stated));
       dialog.close();
     } catch (error) {
       show(form.querySelector(".refusal"), error.message);

@@ -2,11 +2,17 @@
 
 const TOKEN = "tollgate-token";
 
+/** Longer than a node waits for a leader. After that, the page shows the error instead of old figures. */
+const READ_WITHIN_MS = 5_000;
+
+const CHANGE_WITHIN_MS = 10_000;
+
 /** An answer that is an error, with the sentence that says what to do. */
 export class Refused extends Error {
   constructor(status, message) {
     super(message);
     this.needsToken = status === 401;
+    this.isNotAllowed = status === 401 || status === 403;
     this.isGone = status === 404;
   }
 }
@@ -16,14 +22,18 @@ export function useToken(token) {
   sessionStorage.setItem(TOKEN, token);
 }
 
+export function hasToken() {
+  return Boolean(sessionStorage.getItem(TOKEN));
+}
+
 export function read(path) {
-  return ask(path, { method: "GET" });
+  return ask(path, { method: "GET", signal: AbortSignal.timeout(READ_WITHIN_MS) });
 }
 
 /** Calls a method such as `ResourceService/PauseResource`. */
 export function call(method, request = {}) {
   const headers = { "content-type": "application/json" };
-  return ask(`/tollgate.v1.${method}`, { method: "POST", headers, body: JSON.stringify(request) });
+  return ask(`/tollgate.v1.${method}`, { method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(CHANGE_WITHIN_MS) });
 }
 
 /** The address of a resource. Each part of its name is escaped, so that no name becomes another address. */
@@ -33,13 +43,14 @@ export function resourcePath(name, aspect = "") {
 
 async function ask(path, options) {
   const token = sessionStorage.getItem(TOKEN);
+  if (/[^ -~]/.test(token ?? "")) throw new Refused(401, "it has characters that no token has");
   const headers = { ...options.headers, ...(token && { authorization: `Bearer ${token}` }) };
-  const response = await fetch(path, { ...options, headers, signal: AbortSignal.timeout(10_000) }).catch(() => {
+  const response = await fetch(path, { ...options, headers }).catch(() => {
     throw new Error("this node does not answer");
   });
-  const answer = await response.json().catch(() => ({}));
-  if (!response.ok) {
-    const message = answer.error?.message ?? answer.message ?? `the node answered ${response.status}`;
+  const answer = await response.json().catch(() => null);
+  if (!response.ok || !answer) {
+    const message = answer?.error?.message ?? answer?.message ?? `the node answered ${response.status}`;
     throw new Refused(response.status, message);
   }
   return answer;

@@ -1,9 +1,10 @@
 // Shows the page that the address names, and reads it anew every 2 seconds while somebody looks.
 
 import { perform } from "./actions.js";
-import { call, useToken } from "./api.js";
-import { el, show } from "./elements.js";
+import { hasToken, useToken } from "./api.js";
+import { el, sentence, show } from "./elements.js";
 import { choosePeriod } from "./history.js";
+import { nodes } from "./nodes.js";
 import { choose, overview } from "./overview.js";
 import { resource } from "./resource.js";
 
@@ -27,50 +28,46 @@ async function refresh() {
   clearTimeout(timer);
   const mine = ++turn;
   const name = chosen();
-  try {
-    const [content, cluster] = await Promise.all([name ? resource(name) : overview(), members()]);
-    // Somebody went to another page meanwhile.
-    if (mine !== turn) return;
-    show(byId("page"), content);
-    show(byId("cluster"), nodes(cluster));
-    document.title = name ? `${name} – Tollgate` : "Tollgate";
-    byId("access").hidden = true;
-    report();
-  } catch (error) {
-    if (mine !== turn) return;
-    byId("access").hidden = !error.needsToken;
-    report(error.needsToken ? "" : `${name && error.isGone ? `There is no ${name}` : "Not up to date"}: ${error.message}`);
-  }
+  // Somebody may go to another page meanwhile.
+  const ifCurrent = (then) => (value) => mine === turn && then(value);
+  await Promise.all([
+    nodes().then(ifCurrent((content) => show(byId("cluster"), content))),
+    (name ? resource(name) : overview()).then(ifCurrent(showPage), ifCurrent((error) => showError(error, name))),
+  ]);
+  if (mine !== turn) return;
+  document.title = name ? `${name} – Tollgate` : "Tollgate";
   if (!document.hidden) timer = setTimeout(refresh, EVERY_MS);
 }
 
-/** The cluster; nothing where the token is for some resources only, and does not cover it. */
-function members() {
-  return call("ClusterService/GetCluster").catch((error) => {
-    if (error.needsToken) throw error;
-    return {};
-  });
+function showPage(content) {
+  show(byId("page"), content);
+  byId("access").hidden = true;
+  report("");
 }
 
-function report(problem = "") {
+/** An error replaces the page: nobody should take old figures for current ones, or press the buttons of what is gone. */
+function showError(error, name) {
+  show(byId("page"), name && el("a", { href: "#/" }, "← All resources"));
+  const isTokenWrong = error.isNotAllowed && hasToken();
+  byId("access").hidden = !error.needsToken && !isTokenWrong;
+  if (isTokenWrong) return report(`This token does not work: ${error.message}`);
+  if (error.needsToken) return report("");
+  report(`${name && error.isGone ? "Not found" : "No figures"}: ${error.message}`);
+}
+
+/** `show` changes only what differs, so screen readers read a problem aloud once. */
+function report(problem) {
   byId("problem").hidden = !problem;
-  // Said again only when it changes: screen readers read it aloud.
-  if (byId("problem").textContent !== problem) byId("problem").textContent = problem;
+  show(byId("problem"), sentence(problem));
 }
 
-function nodes({ cluster, members = [], leaderId }) {
-  const dots = members.map(({ id, reachable, clientAddress }) => {
-    const state = [id === leaderId && "leads", !reachable && "cannot be reached"].filter(Boolean).join(", ");
-    const kind = `node${id === leaderId ? " leader" : ""}${reachable ? "" : " lost"}`;
-    return el("li", { key: id, class: kind, title: `${clientAddress}${state && `: ${state}`}` }, `node ${id}`, el("span", { class: "unseen" }, ` ${state}`));
-  });
-  return [el("span", { class: "name" }, cluster), el("ul", { "aria-label": "Nodes" }, dots)];
-}
-
-addEventListener("hashchange", async () => {
-  await refresh();
+addEventListener("hashchange", () => {
+  // The buttons of the previous page would act on its resource.
+  showPage([]);
+  byId("dialog").close();
   scrollTo(0, 0);
   byId("page").focus({ preventScroll: true });
+  refresh();
 });
 document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : refresh()));
 byId("access").addEventListener("submit", (event) => {

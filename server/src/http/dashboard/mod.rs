@@ -7,9 +7,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderValue, header};
 
-use super::{SharedState, nothing_here};
+use super::SharedState;
 
 /// Nothing from elsewhere, nothing inline, and no frames: text that somebody smuggles into the page cannot become a program.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -21,7 +21,7 @@ const STYLE: &str = "text/css; charset=utf-8";
 const IMAGE: &str = "image/svg+xml";
 
 /// The files by their address, with their kind.
-pub const FILES: [(&str, &str, &str); 10] = [
+pub const FILES: [(&str, &str, &str); 11] = [
     ("/", HTML, include_str!("index.html")),
     ("/dashboard/style.css", STYLE, include_str!("style.css")),
     ("/dashboard/icon.svg", IMAGE, include_str!("icon.svg")),
@@ -29,6 +29,7 @@ pub const FILES: [(&str, &str, &str); 10] = [
     ("/dashboard/api.js", SCRIPT, include_str!("api.js")),
     ("/dashboard/elements.js", SCRIPT, include_str!("elements.js")),
     ("/dashboard/history.js", SCRIPT, include_str!("history.js")),
+    ("/dashboard/nodes.js", SCRIPT, include_str!("nodes.js")),
     ("/dashboard/overview.js", SCRIPT, include_str!("overview.js")),
     ("/dashboard/resource.js", SCRIPT, include_str!("resource.js")),
     ("/dashboard/actions.js", SCRIPT, include_str!("actions.js")),
@@ -37,22 +38,16 @@ pub const FILES: [(&str, &str, &str); 10] = [
 /// The routes of the page.
 pub fn routes() -> Router<SharedState> {
     FILES.into_iter().fold(Router::new(), |routes, (address, kind, text)| {
-        routes.route(address, get(move |request: Request| serve(request, kind, text)))
+        routes.route(address, get(move || serve(kind, text)))
     })
 }
 
-/// Whether a request is for a file of the page.
+/// Whether a request is for a file of the page. The files say nothing of this cluster, so anybody may have them.
 pub fn is_asked_for(request: &Request) -> bool {
-    let path = request.uri().path();
-    let file = FILES.iter().find(|(address, ..)| *address == path);
-    file.is_some_and(|(_, kind, _)| *kind != HTML || accepts_html(request.headers()))
+    FILES.iter().any(|(address, ..)| *address == request.uri().path())
 }
 
-/// Programs that request the page's address do not want a page: the reply says where the routes are described.
-async fn serve(request: Request, kind: &'static str, text: &'static str) -> Response {
-    if kind == HTML && !accepts_html(request.headers()) {
-        return nothing_here(request).await;
-    }
+async fn serve(kind: &'static str, text: &'static str) -> Response {
     let headers = [
         (header::CONTENT_TYPE, kind),
         (header::CONTENT_SECURITY_POLICY, POLICY),
@@ -60,12 +55,6 @@ async fn serve(request: Request, kind: &'static str, text: &'static str) -> Resp
         (header::REFERRER_POLICY, "no-referrer"),
         // After an upgrade, old scripts would read new answers.
         (header::CACHE_CONTROL, "no-cache"),
-        (header::VARY, "accept"),
     ];
     (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), text).into_response()
-}
-
-fn accepts_html(headers: &HeaderMap) -> bool {
-    let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|accepted| accepted.to_str().ok());
-    accepted.flat_map(|accepted| accepted.split(',')).any(|kind| kind.trim_start().starts_with("text/html"))
 }

@@ -1,57 +1,83 @@
 // The first screen: what needs somebody, then all resources.
 
 import { read } from "./api.js";
-import { badge, bar, el, number, sentence, time, trend } from "./elements.js";
+import { badge, bar, el, number, sentence, table, time, trend } from "./elements.js";
 import { history } from "./history.js";
 
 /** So many readings of each figure are kept for its trend, while the page is open. */
 const READINGS = 50;
 const readings = new Map();
 
-const GROUPS = {
-  stopped: { title: "Stopped", is: (row) => row.state === "stopped", hint: "nothing is granted" },
-  failing: { title: "Vendor fails", is: (row) => row.failing, hint: "circuit not closed" },
-  near: { title: "Near a limit", is: (row) => row.fullest?.near, hint: "over 80 % of a quota" },
-  waiting: { title: "Waiting", is: (row) => row.waiting > 0, hint: "requests in line" },
+const PAGE_SIZE = 200;
+
+/** The tiles, by the group that each selects. Their figures are totals over all resources. */
+const TILES = {
+  stopped: { title: "Stopped", count: (all) => all.stopped, hint: () => "nothing is granted" },
+  failing: {
+    title: "Vendor fails",
+    count: (all) => all.failed_calls,
+    hint: (all) => `failed calls in 5 minutes${all.failing ? `, of ${number(all.failing)} resource${all.failing === 1 ? "" : "s"}` : ""}`,
+  },
+  near_limit: { title: "Near a limit", count: (all) => all.near_limit, hint: () => "over 80 % of a quota" },
+  waiting: {
+    title: "Waiting",
+    count: (all) => all.waiting,
+    hint: (all) => (all.waiting ? `the first for ${time(all.oldest_wait_seconds)}` : "requests in line"),
+  },
 };
 
 /** `after` is where the page of the list begins. */
 const chosen = { only: "", text: "", after: "" };
 
-/** There are more resources than one page has: the nodes look for a name, by its beginning. */
-let areMany = false;
-
 /** Narrows the list to a group, or to names with this text; or turns the page. The same group again: all. */
-export function choose({ only, text, after }) {
+export function choose({ only, text, after = "" }) {
   if (only !== undefined) chosen.only = only === chosen.only ? "" : only;
-  if (text !== undefined) Object.assign(chosen, { text, after: "" });
-  if (after !== undefined) chosen.after = after;
+  if (text !== undefined) chosen.text = text;
+  chosen.after = after;
 }
 
 export async function overview() {
-  const text = chosen.text.trim().toLowerCase();
-  const query = new URLSearchParams({ page_size: 200, page_token: chosen.after, prefix: areMany ? text : "" });
-  const [{ resources, next_page_token: more }, panels] = await Promise.all([read(`/v1/overview?${query}`), history()]);
-  areMany ||= Boolean(more);
-  if (!resources.length && !areMany) return welcome();
-  const isShown = (row) => row.name.includes(text) && (!chosen.only || GROUPS[chosen.only].is(row));
-  const shown = resources.filter(isShown);
-  const find = areMany ? "Find resources by how their names begin" : "Find a resource";
+  const contains = chosen.text.trim().toLowerCase();
+  const query = new URLSearchParams({ page_size: PAGE_SIZE, page_token: chosen.after, contains, group: chosen.only });
+  const [{ resources, totals, proxies, notices, next_page_token: more }, panels] = await Promise.all([read(`/v1/overview?${query}`), history()]);
+  const warnings = notices.map((notice) => el("p", { class: "notice", key: notice, role: "alert" }, sentence(notice)));
+  if (!totals.resources) return [warnings, welcome()];
+  const find = `Find among ${number(totals.resources)} resource${totals.resources === 1 ? "" : "s"}`;
   return [
     el("h1", { class: "unseen" }, "Resources"),
-    el("div", { class: "tiles", key: "tiles" }, Object.entries(GROUPS).map(([id, group]) => tile(id, group, resources))),
+    warnings,
+    el("div", { class: "tiles", key: "tiles" }, Object.entries(TILES).map(([id, of]) => tile(id, of, totals))),
     panels,
-    el("input", { id: "filter", key: "filter", type: "search", placeholder: find, "aria-label": find }),
-    el("ul", { class: "resources", key: "resources" }, shown.map(line)),
-    !shown.length && el("p", { class: "none", key: "none" }, "None of the resources is like that now."),
-    (more || chosen.after) && pages(more),
+    proxies.length > 0 && proxyTable(proxies),
+    el("input", { id: "filter", key: "filter", type: "search", value: chosen.text, maxlength: 200, placeholder: find, "aria-label": find }),
+    el("ul", { class: "resources", key: "resources" }, resources.map(line)),
+    !resources.length && el("p", { class: "none", key: "none" }, "No resource matches."),
+    Boolean(more || chosen.after) && pages(more),
   ];
 }
 
-/** The counts above are those of the page that is shown. */
 function pages(more) {
-  const turn = (text, after) => el("button", { key: text, "data-after": after }, text);
-  return el("nav", { class: "actions", key: "pages", "aria-label": "Pages" }, chosen.after && turn("First 200", ""), more && turn("Next 200", more));
+  const turn = (text, after) => el("button", { key: text, "data-after": after }, `${text} ${PAGE_SIZE}`);
+  return el("nav", { class: "actions", key: "pages", "aria-label": "Pages" }, chosen.after && turn("First", ""), more && turn("Next", more));
+}
+
+function proxyTable(proxies) {
+  const rows = proxies.map((proxy, place) => ({
+    key: `${place}`,
+    cells: [
+      proxy.address,
+      link(proxy.resource),
+      proxy.calls_per_second.toFixed(1),
+      number(proxy.waiting),
+      proxy.waiting ? time(proxy.longest_wait_seconds) : "–",
+      `${Math.round(100 * proxy.cached_share)} %`,
+    ],
+  }));
+  return table("Proxies", ["Proxy", "Upstream", "Calls a second", "Waiting", "Longest wait", "From the cache"], rows);
+}
+
+function link(name) {
+  return el("a", { href: `#/resource/${encodeURIComponent(name)}` }, name);
 }
 
 function welcome() {
@@ -59,18 +85,15 @@ function welcome() {
   return el("section", { class: "why" }, el("h1", {}, "No resources yet"), el("p", {}, "Describe a vendor's limits in a file, then run ", el("code", {}, command), "."));
 }
 
-function tile(id, { title, is, hint }, resources) {
-  const rows = resources.filter(is);
-  const isWaiting = id === "waiting";
-  const count = isWaiting ? rows.reduce((sum, row) => sum + row.waiting, 0) : rows.length;
-  const oldest = Math.max(0, ...rows.map((row) => row.oldest_wait_seconds));
+function tile(id, { title, count: counted, hint }, totals) {
+  const count = counted(totals);
   return el(
     "button",
     { key: id, class: `tile ${id}${count ? " some" : ""}`, "data-only": id, "aria-pressed": String(chosen.only === id) },
     el("span", { class: "title" }, title),
     el("strong", {}, number(count)),
-    el("span", { class: "hint" }, isWaiting && count ? `the first for ${time(oldest)}` : hint),
-    isWaiting && trend(remember("waiting", count), 5, "Requests that waited in the last minutes"),
+    el("span", { class: "hint" }, hint(totals)),
+    id === "waiting" && trend(remember("waiting", count), 5, "Requests that waited in the last minutes"),
   );
 }
 
@@ -85,8 +108,9 @@ function line(row) {
     el(
       "div",
       { class: "what" },
-      el("a", { href: `#/resource/${encodeURIComponent(name)}` }, name),
+      link(name),
       badge(state),
+      row.failing && el("span", { class: "state failing" }, "vendor fails"),
       el("p", {}, sentence(sentences[0])),
     ),
     el("div", { class: "history" }, trend(history, 100, `${limit} in the last minutes`)),

@@ -23,7 +23,7 @@ export async function resource(name) {
     ),
     el("section", { key: "limits" }, el("h2", {}, "Limits"), el("div", { class: "limits" }, usage.limits.map((figures) => limit(definition, figures)))),
     panels,
-    usage.held.length > 0 && slots(usage.held),
+    usage.held.length > 0 && slots(name, usage.held),
     usage.consumers.length > 0 && consumers(usage.consumers),
     usage.budgets.length > 0 && budgets(usage.budgets),
     vendor(usage),
@@ -73,7 +73,7 @@ function counter(of) {
   );
 }
 
-function slots(held) {
+function slots(name, held) {
   const rows = held
     .toSorted((a, b) => b.held_for_seconds - a.held_for_seconds)
     .slice(0, 100)
@@ -86,9 +86,10 @@ function slots(held) {
         slot.lease_left_seconds > 0 ? time(slot.lease_left_seconds) : "run out",
         slot.limit,
         el("code", {}, slot.permit_id),
+        button("release", name, "Release …", slot.permit_id),
       ],
     }));
-  return table(`Held slots: ${number(held.length)}`, ["Holder", "Operation", "Held for", "Lease left", "Limit", "Permit"], rows);
+  return table(`Held slots: ${number(held.length)}`, ["Holder", "Operation", "Held for", "Lease left", "Limit", "Permit", "Change"], rows);
 }
 
 function consumers(all) {
@@ -134,7 +135,7 @@ function vendor({ conditions, refused_calls: refused, tightened }) {
       return `${limit.limit}: ${told}${number(limit.amount)} of ${number(limit.defined)} in force`;
     }),
   ].filter(Boolean);
-  const items = facts.length ? facts : ["Its answers are as usual: no circuit is open, and nothing is paced."];
+  const items = facts.length ? facts : ["No circuit is open, and nothing is paced."];
   return el("section", { key: "vendor" }, el("h2", {}, "Vendor"), el("ul", { class: "facts" }, items.map((fact) => el("li", {}, fact))));
 }
 

@@ -7,7 +7,7 @@ use prost_reflect::FieldDescriptor;
 use tollgate_limiter::{
     Budget, CallResult, CircuitBreaker, CoalesceKey, Concurrency, Description, FeedbackRules, GivenRequestId,
     KnownOperations, LEASE_MAX, LEASE_MIN, Label, Limit, MAX_ALTERNATIVES, MAX_AMOUNT, NANOS_PER_SECOND,
-    Nanos, PERIOD_MAX, PERIOD_MIN, Pause, Resource, ResultBytes, SlidingWindow, VendorAnswer,
+    Nanos, PERIOD_MAX, PERIOD_MIN, Pause, Resource, ResourceName, ResultBytes, SlidingWindow, VendorAnswer,
 };
 use tollgate_vendors::preset::BODY_BYTES_MAX;
 
@@ -79,6 +79,10 @@ const BOUNDS: &[(&str, Bounds)] = &[
     ("ReportWorkRequest.dead_letters", WORK_COUNT),
     ("ReportWorkRequest.batch_records_done", WORK_COUNT),
     ("ReportWorkRequest.batch_records_failed", WORK_COUNT),
+    // overview.proto
+    ("GetOverviewRequest.page_size", number(1, 1_000)),
+    ("GetOverviewRequest.prefix", length(0, ResourceName::MAX_BYTES)),
+    ("GetOverviewRequest.contains", length(0, ResourceName::MAX_BYTES)),
     // plan.proto
     ("EstimateWorkRequest.records", number(1, 1_000_000_000)),
     ("EstimateWorkRequest.steps", length(1, 16)),

@@ -15,7 +15,7 @@ use http::StatusCode;
 use prost_reflect::DescriptorPool;
 use serde_json::{Map, Value, json};
 use tollgate_definitions::{json as definition, reflect::STATUS_FIELDS};
-use tollgate_presentation::{json as shown, overview::Row, why::explain};
+use tollgate_presentation::{json as shown, why::explain};
 use tollgate_proto::v1;
 use tollgate_vendors::preset::Presets;
 
@@ -41,7 +41,7 @@ struct Route {
     answers: fn() -> Vec<(u16, Value)>,
 }
 
-const ROUTES: [Route; 15] = [
+const ROUTES: [Route; 16] = [
     Route {
         path: "/v1/permits",
         method: "post",
@@ -155,16 +155,18 @@ const ROUTES: [Route; 15] = [
     Route {
         path: "/v1/overview",
         method: "get",
-        calls: "ResourceService/ListResources",
+        calls: "OverviewService/GetOverview",
         id: "GetOverview",
         addressed: &[],
-        answers: || {
-            let row = |usage: &v1::GetResourceUsageResponse| {
-                let next_page_token = if usage.waiting == 0 { "" } else { "hubspot/acme" };
-                plain::overview_shown(&[Row::new("hubspot/acme", usage)], next_page_token)
-            };
-            vec![(200, answers("GetResourceUsageResponse", row))]
-        },
+        answers: || vec![(200, answers("GetOverviewResponse", shown::overview))],
+    },
+    Route {
+        path: "/v1/cluster",
+        method: "get",
+        calls: "ClusterService/GetCluster",
+        id: "GetCluster",
+        addressed: &[],
+        answers: || vec![(200, answers("GetClusterResponse", shown::cluster))],
     },
     Route {
         path: "/v1/history",

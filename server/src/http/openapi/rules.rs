@@ -42,6 +42,7 @@ pub const REQUIRED: &[&str] = &[
 /// Segments of lower-case letters, digits, `.`, `_` and `-`, separated by slashes.
 const RESOURCE: &str = "^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$";
 const RESOURCE_OR_NOTHING: &str = "^([a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*)?$";
+const RANKED_RESOURCE_OR_NOTHING: &str = "^(([0-9]:)?[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*)?$";
 const LIMIT: &str = "^[a-z0-9][a-z0-9_-]*$";
 const LIMIT_OR_NOTHING: &str = "^([a-z0-9][a-z0-9_-]*)?$";
 const TIME_OF_DAY: &str = "^(([01][0-9]|2[0-3]):[0-5][0-9]|24:00)?$";
@@ -51,6 +52,8 @@ const WITHOUT_CONTROL_CHARACTERS: &str = r"^[^\u0000-\u001f\u007f-\u009f]*$";
 pub fn pattern(field: &FieldDescriptor) -> Option<&'static str> {
     let pattern = match (field.parent_message().name(), field.name()) {
         ("ListResourcesRequest", "prefix") | ("Resource", "description") => return None,
+        ("GetOverviewRequest", "prefix" | "contains") => return None,
+        ("GetOverviewRequest", "page_token") => RANKED_RESOURCE_OR_NOTHING,
         ("Limit" | "Budget", "name") | ("BudgetShare", "limit") => LIMIT,
         ("Limit", "dimension") => LIMIT_OR_NOTHING,
         ("OpenHours", _) => TIME_OF_DAY,

@@ -14,7 +14,7 @@ async fn open(site: &Site, path: &str, accept: &str) -> (StatusCode, HeaderMap, 
 }
 
 #[tokio::test]
-async fn browsers_get_the_page_and_programs_are_told_of_the_routes() {
+async fn the_page_is_served_whatever_is_accepted() {
     let site = Site::from(Rig::leading(by_cost).await);
     let (status, headers, page) = open(&site, "/", "text/html,application/xhtml+xml,*/*;q=0.8").await;
     assert_eq!(
@@ -24,8 +24,26 @@ async fn browsers_get_the_page_and_programs_are_told_of_the_routes() {
     let policy = headers["content-security-policy"].to_str().unwrap();
     assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
     assert!(page.contains("<main"));
-    let (status, _, problem) = open(&site, "/", "*/*").await;
-    assert!(status == StatusCode::NOT_FOUND && problem.contains("/openapi.json"), "{problem}");
+    for accept in ["*/*", "", "application/xhtml+xml", "TEXT/HTML"] {
+        assert_eq!(open(&site, "/", accept).await.2, page, "{accept}");
+    }
+    assert!(page.contains("/openapi.json"));
+}
+
+/// The page can then show the refusal, which says how to allow the name.
+#[tokio::test]
+async fn an_unknown_host_name_gets_the_page_but_no_figures() {
+    let site = Site::from(Rig::leading(by_cost).await);
+    for (path, expected) in
+        [("/", 200), ("/dashboard/main.js", 200), ("/v1/overview", 403), ("/v1/cluster", 403)]
+    {
+        let request = Request::get(path).header("host", "node1.acme.example:7600").body(Body::empty());
+        assert_eq!(
+            site.services.clone().oneshot(request.unwrap()).await.unwrap().status(),
+            expected,
+            "{path}"
+        );
+    }
 }
 
 /// A file that another one names is served, and nothing is fetched from elsewhere.

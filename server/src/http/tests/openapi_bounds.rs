@@ -79,8 +79,11 @@ async fn the_server_accepts_the_stated_maximum_and_no_more() {
             assert_eq!(*named == format!("steps[0].{field}"), is_refused, "{request}: {answer}");
         }
     }
-    for (path, field) in [("/v1/resources", "page_size"), ("/v1/resources/{name}/usage", "max_scope_values")]
-    {
+    for (path, field) in [
+        ("/v1/resources", "page_size"),
+        ("/v1/overview", "page_size"),
+        ("/v1/resources/{name}/usage", "max_scope_values"),
+    ] {
         let parameters = document["paths"][path]["get"]["parameters"].as_array().unwrap();
         let parameter = parameters.iter().find(|parameter| parameter["name"] == field).unwrap();
         for (value, is_refused) in at_and_above_maximum(&parameter["schema"]) {

@@ -1,0 +1,51 @@
+//! The lines above the table: the nodes, what affects all resources, and the totals.
+
+use ratatui::{
+    style::{Color, Style, Stylize},
+    text::{Line, Span},
+};
+use tollgate_client::v1::{GetOverviewResponse, Member};
+use tollgate_presentation::health::{HEALTHY, UNKNOWN, health, unreachable_because};
+
+use super::super::table::thousands;
+
+/// Healthy nodes share a line. Each other node has its own, with the reason.
+pub fn nodes(members: &[Member]) -> Vec<Line<'static>> {
+    let (mut healthy, mut lines) = (Vec::new(), Vec::new());
+    for member in members {
+        let name =
+            format!("node {}{}", member.id, if member.leader && member.reachable { " leads" } else { "" });
+        match health(member).as_str() {
+            HEALTHY => healthy.extend(["● ".green(), format!("{name}   ").into()]),
+            UNKNOWN => healthy.push(format!("○ {name}   ").into()),
+            health if member.reachable => lines.push(Line::raw(format!("▲ {name}: {health}")).yellow()),
+            health => {
+                lines.push(Line::raw(format!("✕ {name}: {health} at {}", unreachable_because(member))).red())
+            }
+        }
+    }
+    if !healthy.is_empty() {
+        lines.insert(0, Line::from(healthy));
+    }
+    lines
+}
+
+pub fn totals(overview: &GetOverviewResponse) -> Line<'static> {
+    let totals = overview.totals.unwrap_or_default();
+    if totals.resources == 0 {
+        return Line::raw("no resources; create some with `tollgate resource apply -f FILE`");
+    }
+    let part = |number: u64, what: &str, color: Color| {
+        let style = if number == 0 { Style::new() } else { Style::new().fg(color).bold() };
+        [Span::styled(thousands(number), style), Span::raw(format!(" {what}   "))]
+    };
+    let parts = [
+        part(totals.resources, "resources", Color::Reset),
+        part(totals.stopped, "stopped", Color::Red),
+        part(totals.failing, "with a vendor that fails", Color::Red),
+        part(totals.failed_calls, "failed calls", Color::Red),
+        part(totals.near_limit, "near a limit", Color::Yellow),
+        part(totals.waiting, "requests wait", Color::Yellow),
+    ];
+    Line::from(parts.concat())
+}

@@ -1,0 +1,67 @@
+//! Reads the overview.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tollgate_client::{
+    Client, Error,
+    v1::{GetOverviewRequest, GetOverviewResponse, GetResourceUsageRequest},
+};
+use tollgate_presentation::overview::{Summary, row, totals};
+use tonic::Code;
+
+/// Resources in a page. The screen shows the first page only.
+const PAGE_SIZE: u32 = 500;
+
+/// How many resources are read at a time from a node that has no overview.
+const AT_A_TIME: usize = 16;
+
+/// The resources that need attention most, and the totals of all.
+pub async fn first_page(client: &Client, prefix: &str) -> Result<GetOverviewResponse, Error> {
+    match page(client, prefix, String::new()).await {
+        Err(Error::Other(status)) if status.code() == Code::Unimplemented => one_by_one(client, prefix).await,
+        read => read,
+    }
+}
+
+/// All resources.
+pub async fn all_pages(client: &Client, prefix: &str) -> Result<GetOverviewResponse, Error> {
+    let mut all = first_page(client, prefix).await?;
+    while !all.next_page_token.is_empty() {
+        let next = page(client, prefix, all.next_page_token).await?;
+        all.resources.extend(next.resources);
+        all.next_page_token = next.next_page_token;
+    }
+    // A resource that recovered meanwhile is also in a later page.
+    let mut seen = BTreeSet::new();
+    all.resources.retain(|row| seen.insert(row.name.clone()));
+    Ok(all)
+}
+
+async fn page(client: &Client, prefix: &str, page_token: String) -> Result<GetOverviewResponse, Error> {
+    let request = GetOverviewRequest {
+        page_size: PAGE_SIZE,
+        page_token,
+        prefix: prefix.to_owned(),
+        ..Default::default()
+    };
+    client.resources().overview(request).await
+}
+
+/// The overview from a node of a version before 0.3.0. It stops at the first error.
+async fn one_by_one(client: &Client, prefix: &str) -> Result<GetOverviewResponse, Error> {
+    let read = |name: String| async move {
+        let request = GetResourceUsageRequest { name: name.clone(), ..Default::default() };
+        match client.resources().usage(request).await {
+            // It was deleted after it was listed.
+            Err(Error::NotFound { .. }) => Ok(None),
+            usage => usage.map(|usage| Some(row(&name, &usage, 0))),
+        }
+    };
+    let names = client.resources().list(prefix).await?.into_iter().map(|resource| resource.name);
+    let rows: Vec<_> = stream::iter(names).map(read).buffered(AT_A_TIME).try_collect().await?;
+    let mut resources: Vec<_> = rows.into_iter().flatten().collect();
+    resources.sort_by_key(|row| Summary::from(row).rank());
+    let totals = Some(totals(resources.iter().map(Summary::from)));
+    Ok(GetOverviewResponse { resources, totals, ..Default::default() })
+}

@@ -1,0 +1,124 @@
+//! The health of nodes, in words for a table and in sentences that say what to do.
+
+use std::time::Duration;
+
+use tollgate_proto::v1::{GetClusterResponse, Member, MemberRole};
+
+use crate::text::duration::human;
+
+/// The health of a node without a problem.
+pub const HEALTHY: &str = "ok";
+
+/// The health of a node that has not reported its clock and disk yet, or whose leader is too old to pass them on.
+pub const UNKNOWN: &str = "unknown";
+
+/// What a full disk means for every resource.
+pub const STORAGE_FULL: &str = "Nothing is granted, because the leader has less room on its disk than its reserve, and no node \
+                                with room has taken over. Free some space, or lower `storage.disk_reserve`.";
+
+/// A clock differs if it is this far from the median. Calendar windows allow for a second by default.
+const CLOCK_OFFSET_MAX: Duration = Duration::from_millis(500);
+
+/// A few words, such as `ok`, `unreachable` or `disk low, clock 3s ahead`.
+pub fn health(member: &Member) -> String {
+    if !member.reachable {
+        return "unreachable".to_owned();
+    }
+    let disk = member.disk_is_low.then(|| "disk low".to_owned());
+    let problems: Vec<_> = disk.into_iter().chain(clock(member).map(|off| format!("clock {off}"))).collect();
+    match (problems.is_empty(), member.clock_offset) {
+        (false, _) => problems.join(", "),
+        (true, Some(_)) => HEALTHY.to_owned(),
+        (true, None) => UNKNOWN.to_owned(),
+    }
+}
+
+/// Why a member is unreachable.
+pub fn unreachable_because(member: &Member) -> String {
+    match member.unreachable_because.as_str() {
+        "" => format!("{}: it does not answer", member.peer_address),
+        because => because.to_owned(),
+    }
+}
+
+/// One sentence for each problem of the cluster, the worst first.
+pub fn warnings(view: &GetClusterResponse) -> Vec<String> {
+    let stopped = match view.members.iter().find(|member| member.leader && member.reachable) {
+        None => Some("Nothing is granted through this node, because it reaches no leader."),
+        Some(leader) => leader.disk_is_low.then_some(STORAGE_FULL),
+    };
+    stopped.map(str::to_owned).into_iter().chain(view.members.iter().flat_map(member_warnings)).collect()
+}
+
+/// The word for a member's role.
+pub fn role(member: &Member) -> &'static str {
+    match member.role() {
+        MemberRole::Voter => "voter",
+        MemberRole::Learner => "learner",
+        MemberRole::Unspecified => "unknown",
+    }
+}
+
+/// How far a member's clock is ahead of the median; negative: behind.
+pub fn clock_offset_seconds(member: &Member) -> Option<f64> {
+    member.clock_offset.map(|offset| offset.seconds as f64 + f64::from(offset.nanos) / 1e9)
+}
+
+fn member_warnings(member: &Member) -> Vec<String> {
+    let id = member.id;
+    if !member.reachable {
+        return vec![format!("There is no connection to node {id} at {}", unreachable_because(member))];
+    }
+    let disk = member.disk_is_low && !member.leader;
+    let disk = disk
+        .then(|| format!("Node {id} has less room on its disk than its reserve, so it cannot take over."));
+    let clock =
+        clock(member).map(|off| format!("The clock of node {id} is {off}. Check its time service (NTP)."));
+    disk.into_iter().chain(clock).collect()
+}
+
+/// `3s ahead` or `2m behind`, if the member's clock differs.
+fn clock(member: &Member) -> Option<String> {
+    let seconds = clock_offset_seconds(member)?;
+    let by = Duration::try_from_secs_f64(seconds.abs()).ok().filter(|by| *by >= CLOCK_OFFSET_MAX)?;
+    Some(format!("{} {}", human(by), if seconds > 0.0 { "ahead" } else { "behind" }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64, offset_seconds: i64) -> Member {
+        let clock_offset = Some(prost_types::Duration { seconds: offset_seconds, nanos: 0 });
+        Member { id, reachable: true, leader: id == 1, clock_offset, ..Member::default() }
+    }
+
+    #[test]
+    fn each_problem_has_words_and_a_sentence() {
+        let members = vec![
+            member(1, 0),
+            Member { disk_is_low: true, ..member(2, -120) },
+            Member { reachable: false, peer_address: "c:7601".into(), ..member(3, 0) },
+            Member { clock_offset: None, ..member(4, 0) },
+        ];
+        let words: Vec<_> = members.iter().map(health).collect();
+        assert_eq!(words, ["ok", "disk low, clock 2m behind", "unreachable", "unknown"]);
+        let sentences = warnings(&GetClusterResponse { members, ..Default::default() });
+        let [disk, clock, lost] = &sentences[..] else { panic!("{sentences:?}") };
+        assert!(
+            disk.starts_with("Node 2 has less room") && clock.contains("node 2 is 2m behind"),
+            "{sentences:?}"
+        );
+        assert!(lost.ends_with("node 3 at c:7601: it does not answer"), "{lost}");
+    }
+
+    #[test]
+    fn a_leader_that_is_dead_or_has_no_room_grants_nothing() {
+        for leader in
+            [Member { reachable: false, ..member(1, 0) }, Member { disk_is_low: true, ..member(1, 0) }]
+        {
+            let view = GetClusterResponse { members: vec![leader], ..Default::default() };
+            assert!(warnings(&view)[0].starts_with("Nothing is granted"), "{view:?}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The cluster and its members.
+
+use serde_json::{Value, json};
+use tollgate_definitions::json::wire_seconds;
+use tollgate_proto::v1::{GetClusterResponse, Member};
+
+use crate::health::{clock_offset_seconds, health, role, warnings};
+
+/// The cluster as a node sees it.
+pub fn cluster(view: &GetClusterResponse) -> Value {
+    json!({
+        "cluster": view.cluster,
+        "leader_id": view.leader_id,
+        "term": view.term,
+        "commit_index": view.commit_index,
+        "applied_index": view.applied_index,
+        "state_hash": view.state_hash,
+        "cluster_time_seconds": wire_seconds(view.cluster_time),
+        "answered_by": view.answered_by,
+        "rules": view.rules,
+        "members": view.members.iter().map(member).collect::<Vec<_>>(),
+        "warnings": warnings(view),
+    })
+}
+
+/// One member.
+pub fn member(member: &Member) -> Value {
+    json!({
+        "id": member.id,
+        "role": role(member),
+        "leader": member.leader,
+        "reachable": member.reachable,
+        "unreachable_because": member.unreachable_because,
+        "health": health(member),
+        "disk_is_low": member.disk_is_low,
+        "clock_offset_seconds": clock_offset_seconds(member),
+        "matched_index": member.matched_index,
+        "client_address": member.client_address,
+        "peer_address": member.peer_address,
+        "http_address": member.http_address,
+        "version": member.version,
+        "rules": member.rules,
+    })
+}

@@ -1,0 +1,70 @@
+//! The overview.
+
+use serde_json::{Value, json};
+use tollgate_definitions::json::seconds;
+use tollgate_proto::v1::{GetOverviewResponse, ProxyOverview, ResourceOverview};
+
+use crate::{
+    overview::{ProxyRow, state_word},
+    text::duration::from_wire,
+};
+
+/// A page of the overview.
+pub fn overview(overview: &GetOverviewResponse) -> Value {
+    let totals = overview.totals.unwrap_or_default();
+    json!({
+        "resources": overview.resources.iter().map(resource).collect::<Vec<_>>(),
+        "next_page_token": Some(&overview.next_page_token).filter(|token| !token.is_empty()),
+        "totals": {
+            "resources": totals.resources,
+            "stopped": totals.stopped,
+            "failing": totals.failing,
+            "near_limit": totals.near_limit,
+            "failed_calls": totals.failed_calls,
+            "waiting": totals.waiting,
+            "oldest_wait_seconds": seconds_or_zero(totals.oldest_wait),
+        },
+        "proxies": overview.proxies.iter().map(proxy).collect::<Vec<_>>(),
+        "notices": overview.notices,
+    })
+}
+
+fn resource(row: &ResourceOverview) -> Value {
+    let fullest = row.fullest.as_ref().map(|fullest| {
+        json!({
+            "limit": fullest.limit,
+            "scope_value": fullest.scope_value,
+            "used": fullest.used,
+            "amount": fullest.amount,
+            "full_in_seconds": seconds_or_zero(fullest.full_in),
+            "near": fullest.near,
+        })
+    });
+    json!({
+        "name": row.name,
+        "state": state_word(row.state()),
+        "sentences": row.sentences,
+        "failing": row.failing,
+        "failed_calls": row.failed_calls,
+        "fullest": fullest,
+        "waiting": row.waiting,
+        "oldest_wait_seconds": seconds_or_zero(row.oldest_wait),
+        "held": row.held,
+    })
+}
+
+fn proxy(proxy: &ProxyOverview) -> Value {
+    let proxy = ProxyRow::from(proxy);
+    json!({
+        "address": proxy.address,
+        "resource": proxy.resource,
+        "calls_per_second": proxy.calls_per_second,
+        "cached_share": proxy.cached_share,
+        "waiting": proxy.waiting,
+        "longest_wait_seconds": seconds(proxy.longest_wait),
+    })
+}
+
+fn seconds_or_zero(duration: Option<prost_types::Duration>) -> Value {
+    seconds(duration.map(from_wire).unwrap_or_default())
+}

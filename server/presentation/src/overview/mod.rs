@@ -1,0 +1,126 @@
+//! The overview that the dashboard and `tollgate top` show: one row for each resource, their order, and their totals.
+
+mod proxy;
+mod row;
+
+use std::time::Duration;
+
+use tollgate_proto::v1::{GrantState, OverviewTotals, ResourceGroup, ResourceOverview};
+
+pub use self::{
+    proxy::ProxyRow,
+    row::{NEAR_PERCENT, row, state_word},
+};
+use crate::text::duration::from_wire;
+
+/// What it takes to sort, filter and count a resource. The default is that of a resource that needs no attention.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Nothing is granted.
+    pub stopped: bool,
+    /// The vendor fails.
+    pub failing: bool,
+    /// A limit is nearly used up for long.
+    pub near_limit: bool,
+    /// Calls that failed lately.
+    pub failed_calls: u64,
+    /// Requests that wait.
+    pub waiting: u64,
+    /// How long the oldest of them has waited.
+    pub oldest_wait: Duration,
+}
+
+impl From<&ResourceOverview> for Summary {
+    fn from(row: &ResourceOverview) -> Summary {
+        Summary {
+            stopped: row.state() == GrantState::Stopped,
+            failing: row.failing,
+            near_limit: row.fullest.as_ref().is_some_and(|fullest| fullest.near),
+            failed_calls: row.failed_calls,
+            waiting: row.waiting,
+            oldest_wait: row.oldest_wait.map(from_wire).unwrap_or_default(),
+        }
+    }
+}
+
+impl Summary {
+    /// The rank of resources that need no attention.
+    pub const LAST_RANK: u8 = 3;
+
+    /// Rows are sorted by rank and then by name, so that they keep their places while figures change.
+    pub fn rank(&self) -> u8 {
+        match self {
+            Summary { stopped: true, .. } => 0,
+            Summary { failing: true, .. } => 1,
+            Summary { near_limit: true, .. } => 2,
+            _ => Summary::LAST_RANK,
+        }
+    }
+
+    /// Whether the resource belongs to the group.
+    pub fn is_in(&self, group: ResourceGroup) -> bool {
+        match group {
+            ResourceGroup::Unspecified => true,
+            ResourceGroup::Stopped => self.stopped,
+            ResourceGroup::Failing => self.failing,
+            ResourceGroup::NearLimit => self.near_limit,
+            ResourceGroup::Waiting => self.waiting > 0,
+        }
+    }
+}
+
+/// The totals of these resources.
+pub fn totals(summaries: impl Iterator<Item = Summary>) -> OverviewTotals {
+    let (mut totals, mut oldest_wait) = (OverviewTotals::default(), Duration::ZERO);
+    for summary in summaries {
+        totals.resources += 1;
+        totals.stopped += u64::from(summary.stopped);
+        totals.failing += u64::from(summary.failing);
+        totals.near_limit += u64::from(summary.near_limit);
+        totals.failed_calls = totals.failed_calls.saturating_add(summary.failed_calls);
+        totals.waiting += summary.waiting;
+        oldest_wait = oldest_wait.max(summary.oldest_wait);
+    }
+    OverviewTotals { oldest_wait: oldest_wait.try_into().ok(), ..totals }
+}
+
+#[cfg(test)]
+mod tests {
+    use tollgate_proto::v1::{CounterFigures, GetResourceUsageResponse, LimitFigures, Pause, Resource};
+
+    use super::*;
+
+    fn counter(used: u64, full_in: i64) -> LimitFigures {
+        let full_in = Some(prost_types::Duration { seconds: full_in, nanos: 0 });
+        let counter =
+            CounterFigures { amount: 100, used, available: 100 - used as i64, full_in, ..Default::default() };
+        LimitFigures { limit: format!("{used}"), counters: vec![counter], scope_values: 1 }
+    }
+
+    #[test]
+    fn a_quota_that_is_nearly_gone_goes_before_a_short_window_that_is_busy() {
+        let limits = vec![counter(100, 10), counter(85, 3_600)];
+        let fullest =
+            row("a", &GetResourceUsageResponse { limits, ..Default::default() }, 0).fullest.unwrap();
+        assert_eq!((fullest.limit.as_str(), fullest.near), ("85", true));
+    }
+
+    #[test]
+    fn what_needs_somebody_comes_first_and_the_rest_keeps_its_place() {
+        let idle = GetResourceUsageResponse::default();
+        let near = GetResourceUsageResponse { limits: vec![counter(85, 3_600)], ..Default::default() };
+        let busy = GetResourceUsageResponse { limits: vec![counter(95, 1)], ..Default::default() };
+        let resource = Resource { pause: Some(Pause::default()), ..Default::default() };
+        let paused = GetResourceUsageResponse { resource: Some(resource), ..Default::default() };
+        let mut rows =
+            [("a", &idle, 0), ("b", &busy, 0), ("c", &near, 0), ("d", &idle, 7), ("e", &paused, 0)]
+                .map(|(name, usage, failures)| row(name, usage, failures));
+        rows.sort_by_key(|row| Summary::from(row).rank());
+        let all = totals(rows.iter().map(Summary::from));
+        assert_eq!(
+            (all.resources, all.stopped, all.failing, all.failed_calls, all.near_limit),
+            (5, 1, 1, 7, 1)
+        );
+        assert_eq!(rows.map(|row| row.name), ["e", "d", "c", "a", "b"]);
+    }
+}

@@ -1,0 +1,40 @@
+//! The row of one proxy and upstream.
+
+use std::time::Duration;
+
+use tollgate_proto::v1::{ProxyOverview, ProxyUpstream};
+
+use crate::text::duration::from_wire;
+
+/// A proxy's counts as rates.
+#[derive(Clone, Debug)]
+pub struct ProxyRow {
+    /// The proxy.
+    pub address: String,
+    /// The upstream's resource.
+    pub resource: String,
+    /// Calls that it answers each second.
+    pub calls_per_second: f64,
+    /// The share of them that it answers without the vendor: 0 to 1.
+    pub cached_share: f64,
+    /// Calls that wait.
+    pub waiting: u64,
+    /// How long the oldest of them has waited.
+    pub longest_wait: Duration,
+}
+
+impl From<&ProxyOverview> for ProxyRow {
+    fn from(proxy: &ProxyOverview) -> ProxyRow {
+        let ProxyUpstream { resource, calls, cached, waiting, longest_wait } =
+            proxy.upstream.clone().unwrap_or_default();
+        let period = proxy.period.map(from_wire).filter(|period| !period.is_zero());
+        ProxyRow {
+            address: proxy.address.clone(),
+            resource,
+            calls_per_second: period.map_or(0.0, |period| calls as f64 / period.as_secs_f64()),
+            cached_share: cached as f64 / calls.max(1) as f64,
+            waiting,
+            longest_wait: longest_wait.map(from_wire).unwrap_or_default(),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Parses requests for the overview, and the reports of proxies.
+
+use std::ops::RangeInclusive;
+
+use tollgate_definitions::{
+    message::{Fields, Invalid},
+    text::visible,
+};
+use tollgate_limiter::{Nanos, ResourceName};
+use tollgate_proto::v1;
+use tollgate_replica::call::{ProxyReport, ProxyUpstream};
+
+use super::resource::{PAGE_SIZE, PAGE_SIZE_MAX};
+use crate::overview::{Position, Selection};
+
+/// A host name and a port.
+const ADDRESS_BYTES: RangeInclusive<usize> = 1..=259;
+const PERIOD: RangeInclusive<Nanos> = Nanos::from_millis(1)..=Nanos::from_secs(3600);
+const UPSTREAMS_MAX: usize = 1_000;
+
+/// Reads the request for a page.
+pub fn selection(request: v1::GetOverviewRequest) -> Result<Selection, Invalid> {
+    let v1::GetOverviewRequest { page_size, page_token, prefix, contains, group } = request;
+    let mut fields = Fields::default();
+    fields.within("page_size", page_size.into(), 0..=PAGE_SIZE_MAX.into());
+    let after = Position::parse(&page_token);
+    if after.is_none() && !page_token.is_empty() {
+        fields.reject("page_token", "must be the next_page_token of an earlier answer");
+    }
+    for (field, text) in [("prefix", &prefix), ("contains", &contains)] {
+        if text.chars().count() > ResourceName::MAX_BYTES {
+            fields.reject(
+                field,
+                format_args!("must be at most {} characters, as names are", ResourceName::MAX_BYTES),
+            );
+        }
+    }
+    let group = fields.variant("group", group, "stopped, failing, near_limit or waiting");
+    let max = if page_size == 0 { PAGE_SIZE } else { page_size } as usize;
+    fields.finish(group.map(|group| Selection { prefix, contains, group, after, max }))
+}
+
+/// Reads and checks a proxy's report.
+pub fn proxy_report(request: v1::ReportProxyRequest) -> Result<ProxyReport, Invalid> {
+    let v1::ReportProxyRequest { address, period, upstreams } = request;
+    let mut fields = Fields::default();
+    // Terminals show it.
+    if !ADDRESS_BYTES.contains(&address.len()) || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
+        fields
+            .reject("address", format_args!("must be 1 to {} visible ASCII characters", ADDRESS_BYTES.end()));
+    }
+    let period = fields.span_within("period", period, PERIOD);
+    if period.is_none() {
+        fields.reject("period", "is required");
+    }
+    if upstreams.len() > UPSTREAMS_MAX {
+        fields.reject("upstreams", format_args!("must be at most {UPSTREAMS_MAX}, not {}", upstreams.len()));
+    }
+    let read = |(place, of)| fields.nested(&format!("upstreams[{place}]"), |fields| upstream(fields, of));
+    let upstreams = upstreams.iter().take(UPSTREAMS_MAX).enumerate().filter_map(read).collect();
+    fields.finish(period.map(|period| ProxyReport { address, period, upstreams }))
+}
+
+fn upstream(fields: &mut Fields, wire: &v1::ProxyUpstream) -> Option<ProxyUpstream> {
+    let resource = fields.name("resource", ResourceName::new(&visible(&wire.resource)));
+    let cached = fields.within("cached", wire.cached, 0..=wire.calls);
+    let longest_wait = fields.span_or("longest_wait", wire.longest_wait, Nanos::ZERO);
+    Some(ProxyUpstream {
+        resource: resource?,
+        calls: wire.calls,
+        cached,
+        waiting: wire.waiting,
+        longest_wait,
+    })
+}

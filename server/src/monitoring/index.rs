@@ -1,0 +1,68 @@
+//! The first page of the monitoring port. People often look for the dashboard here, so it links to that.
+
+use axum::{
+    extract::State,
+    http::{
+        StatusCode,
+        header::{ACCEPT, HOST, WWW_AUTHENTICATE},
+        request::Parts,
+        uri::Authority,
+    },
+    response::{Html, IntoResponse, Response},
+};
+
+use super::refusal;
+use crate::{accept::OtherSide, node::Node, version::VERSION};
+
+const ROUTES: &str = "/metrics  for Prometheus\n\
+                      /livez    200 while the process answers\n\
+                      /readyz   200 while this node should be sent calls";
+
+/// The page: HTML for browsers, and text for others. A browser has no token for this port, so a refusal has the link, too.
+pub async fn page(State(node): State<Node>, head: Parts) -> Response {
+    let refused = refusal(&node, &head.headers, OtherSide::of(&head.extensions)).await;
+    let (leader, client_address) = {
+        let status = node.status.borrow();
+        (status.leader, status.members.by_id.get(&node.id).map(|this| this.client_address.clone()))
+    };
+    let (code, text, address) = match refused {
+        Some((code, problem)) => {
+            (code, problem, client_address.and_then(|address| with_called_host(&address, &head)))
+        }
+        None => {
+            let leader = leader.map_or_else(|| "none known".to_owned(), |leader| leader.to_string());
+            let about =
+                format!("Tollgate {VERSION}, node {} of cluster {}, leader {leader}", node.id, node.cluster);
+            (StatusCode::OK, format!("{about}\n\n{ROUTES}"), client_address)
+        }
+    };
+    let dashboard = address.map(|address| format!("{}://{address}/", node.client_scheme));
+    let challenge = (code == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
+    if head
+        .headers
+        .get(ACCEPT)
+        .and_then(|kinds| kinds.to_str().ok())
+        .is_some_and(|kinds| kinds.contains("text/html"))
+    {
+        let link = dashboard.map(|url| format!("<p>Dashboard: <a href=\"{0}\">{0}</a></p>", escaped(&url)));
+        let page = format!(
+            "<!doctype html><title>Tollgate</title>{}<pre>{}</pre>\n",
+            link.unwrap_or_default(),
+            escaped(&text)
+        );
+        return (code, challenge, Html(page)).into_response();
+    }
+    let link = dashboard.map(|url| format!("\nDashboard: {url}\n"));
+    (code, challenge, format!("{text}\n{}", link.unwrap_or_default())).into_response()
+}
+
+/// The port of `address` at the host that the request names: a stranger learns no other name of this node.
+fn with_called_host(address: &str, head: &Parts) -> Option<String> {
+    let header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
+    let called = head.uri.authority().cloned().or_else(header)?;
+    Some(format!("{}:{}", called.host(), address.rsplit_once(':')?.1))
+}
+
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
+}

@@ -1,0 +1,91 @@
+//! Selects a page from a census: what the request asks for, among what its token may see.
+
+use tollgate_definitions::message::duration;
+use tollgate_limiter::{ResourceName, Token};
+use tollgate_presentation::overview::{Summary, totals};
+use tollgate_proto::v1::{self, GetOverviewResponse, ProxyOverview, ResourceGroup};
+use tollgate_replica::call::{ProxyReport, ProxyUpstream};
+
+use super::census::{Census, Entry};
+
+/// Rows of proxies in one response.
+const PROXY_ROWS_MAX: usize = 1_000;
+
+/// What a request asks for.
+#[derive(Debug)]
+pub struct Selection {
+    /// Only names that start with this, also in the totals.
+    pub prefix: String,
+    /// Only names that contain this.
+    pub contains: String,
+    /// Only this group.
+    pub group: ResourceGroup,
+    /// Where the previous page ended.
+    pub after: Option<Position>,
+    /// The size of the page.
+    pub max: usize,
+}
+
+/// A place in the order of the overview. Its page token is `RANK:NAME`, or only the name for the last rank.
+#[derive(Debug)]
+pub struct Position {
+    rank: u8,
+    name: ResourceName,
+}
+
+impl Position {
+    /// Reads a page token.
+    pub fn parse(token: &str) -> Option<Position> {
+        let (rank, name) = match token.split_once(':') {
+            Some((rank, name)) => (rank.parse().ok()?, name),
+            None => (Summary::LAST_RANK, token),
+        };
+        Some(Position { rank, name: ResourceName::new(name).ok()? })
+    }
+
+    fn token_of(entry: &Entry) -> String {
+        match entry.summary.rank() {
+            Summary::LAST_RANK => entry.name.to_string(),
+            rank => format!("{rank}:{}", entry.name),
+        }
+    }
+
+    fn is_before(&self, entry: &Entry) -> bool {
+        (self.rank, &self.name) < (entry.summary.rank(), &entry.name)
+    }
+}
+
+/// The page. Without a token, everything is visible.
+pub fn select(census: &Census, selection: &Selection, token: Option<&Token>) -> GetOverviewResponse {
+    let Selection { prefix, contains, group, after, max } = selection;
+    let is_visible = |name: &ResourceName| {
+        name.as_str().starts_with(prefix.as_str()) && token.is_none_or(|token| token.covers(name))
+    };
+    let visible: Vec<_> = census.entries.iter().filter(|entry| is_visible(&entry.name)).collect();
+    let first = visible.partition_point(|entry| after.as_ref().is_some_and(|after| !after.is_before(entry)));
+    let is_wanted =
+        |entry: &&&Entry| entry.summary.is_in(*group) && entry.name.as_str().contains(contains.as_str());
+    let mut wanted = visible[first..].iter().filter(is_wanted);
+    let page: Vec<_> = wanted.by_ref().take(*max).collect();
+    let last = wanted.next().and(page.last().copied());
+    let upstreams =
+        census.proxies.iter().flat_map(|report| report.upstreams.iter().map(move |of| (report, of)));
+    let upstreams = upstreams.filter(|(_, upstream)| is_visible(&upstream.resource));
+    GetOverviewResponse {
+        resources: page.iter().map(|entry| census.row(entry)).collect(),
+        next_page_token: last.map(|entry| Position::token_of(entry)).unwrap_or_default(),
+        totals: Some(totals(visible.iter().map(|entry| entry.summary))),
+        proxies: upstreams.take(PROXY_ROWS_MAX).map(|(report, upstream)| proxy(report, upstream)).collect(),
+        notices: census.notices.clone(),
+    }
+}
+
+fn proxy(report: &ProxyReport, upstream: &ProxyUpstream) -> ProxyOverview {
+    let &ProxyUpstream { ref resource, calls, cached, waiting, longest_wait } = upstream;
+    let (resource, longest_wait) = (resource.to_string(), Some(duration(longest_wait)));
+    ProxyOverview {
+        address: report.address.clone(),
+        period: Some(duration(report.period)),
+        upstream: Some(v1::ProxyUpstream { resource, calls, cached, waiting, longest_wait }),
+    }
+}

@@ -1,0 +1,152 @@
+//! What an operator sees: `tollgate top`, `cluster status`, and the routes that the dashboard reads.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    process::{Child, Stdio},
+};
+
+use nix::sys::signal::{Signal, kill};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::cluster::{Cluster, answer, eventually, free_base_port, tollgate};
+
+/// The body of the response. HTTP/1.0 has no chunks.
+fn http(address: &str, request: &str, headers: &str, body: &str) -> String {
+    let mut connection = TcpStream::connect(address).unwrap();
+    let length = body.len();
+    write!(
+        connection,
+        "{request} HTTP/1.0\r\nHost: {address}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
+    )
+    .unwrap();
+    let mut text = String::new();
+    connection.read_to_string(&mut text).unwrap();
+    text.split_once("\r\n\r\n").unwrap().1.to_owned()
+}
+
+fn get(address: &str, path: &str) -> Value {
+    serde_json::from_str(&http(address, &format!("GET {path}"), "", "")).unwrap()
+}
+
+fn post(address: &str, path: &str, body: &Value) -> Value {
+    let answer =
+        http(address, &format!("POST {path}"), "Content-Type: application/json\r\n", &body.to_string());
+    serde_json::from_str(&answer).unwrap()
+}
+
+fn names(overview: &Value) -> Vec<&str> {
+    overview["resources"].as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap()).collect()
+}
+
+fn daily(name: &str, amount: u64) -> String {
+    let limit = format!("name = \"daily\"\nkind = \"sliding_window\"\namount = {amount}\nperiod = \"24h\"");
+    format!("[[resource]]\nname = \"{name}\"\n[[resource.limit]]\n{limit}\n")
+}
+
+#[test]
+fn order_and_totals_are_over_all_pages_and_a_dead_node_has_its_reason() {
+    let cluster = Cluster::start();
+    let status = || cluster.tollgate(&["cluster", "status", "--output", "json"]).json();
+    let leader = status()["leader_id"].as_u64().unwrap();
+    let address_of = |node: u64| cluster.nodes().split(',').nth(node as usize - 1).unwrap().to_owned();
+    let follower = address_of(leader % 3 + 1);
+    cluster
+        .define(&["t/a", "t/b", "t/near", "t/spent", "t/vendor", "t/z"].map(|name| daily(name, 10)).concat());
+    cluster.tollgate(&["resource", "pause", "t/z", "--for", "10m"]).expect(0, "");
+    cluster.tollgate(&["acquire", "t/near", "--cost", "9"]).expect(0, "granted");
+    cluster.tollgate(&["acquire", "t/spent", "--cost", "10"]).expect(0, "granted");
+    for _ in 0..2 {
+        post(&follower, "/v1/feedback", &json!({ "resource": "t/vendor", "feedback": { "status": 500 } }));
+    }
+
+    let page = |query: &str| get(&follower, &format!("/v1/overview?prefix=t/&page_size=2&{query}"));
+    let mut pages = vec![page("")];
+    while let Some(token) = pages.last().unwrap()["next_page_token"].as_str() {
+        pages.push(page(&format!("page_token={token}")));
+    }
+    let order = ["t/spent", "t/z", "t/vendor", "t/near", "t/a", "t/b"];
+    assert_eq!(pages.iter().flat_map(names).collect::<Vec<_>>(), order);
+    let totals =
+        ["resources", "stopped", "failing", "failed_calls", "near_limit"].map(|of| &pages[2]["totals"][of]);
+    assert_eq!(totals, [6, 2, 1, 2, 2]);
+    assert_eq!(names(&page("group=near_limit&contains=ea")), ["t/near"]);
+    assert_eq!(page("page_token=x:y")["error"]["fields"][0]["field"], "page_token");
+    assert_eq!(names(&cluster.tollgate(&["top", "--prefix", "t/", "--output", "json"]).json()), order);
+
+    // Only the leader knows of waiting requests and of proxies.
+    let waiter = Process(cluster.command(&["acquire", "t/z", "--max-wait", "59m"]).spawn().unwrap());
+    eventually("a request waits", || names(&page("group=waiting")) == ["t/z"]);
+    drop(waiter);
+    let report = |address: &str| {
+        let upstreams = json!([{ "resource": "t/a", "calls": 50, "cached": 10 }, { "resource": "t/absent" }]);
+        let report = json!({ "address": address, "period": "2s", "upstreams": upstreams });
+        post(&follower, "/tollgate.v1.OverviewService/ReportProxy", &report)
+    };
+    assert!(report("\u{1b}[2J")["message"].as_str().unwrap().contains("address"));
+    eventually("the proxy is listed", || {
+        assert_eq!(report("proxy:7680"), json!({}));
+        let top = cluster.tollgate(&["top"]).stdout;
+        let rows: Vec<_> = top.lines().filter(|row| row.starts_with("proxy:7680")).collect();
+        rows.len() == 1 && rows[0].split_whitespace().eq(["proxy:7680", "t/a", "25.0", "0", "-", "20%"])
+    });
+
+    cluster.wait_for(&format!("Dashboard: http://{}/", address_of(1)));
+    let index = http(&cluster.http_addresses()[0], "GET /", "Accept: text/html\r\n", "");
+    assert!(index.contains(&format!("<a href=\"http://{}/\">", address_of(1))), "{index}");
+
+    let health = |node: u64| status()["members"][node as usize - 1]["health"].clone();
+    eventually("all are healthy", || (1..=3).all(|node| health(node) == "ok"));
+    kill(cluster.process(leader), Signal::SIGSTOP).unwrap();
+    let seen = || get(&follower, "/v1/cluster");
+    eventually("it is missed", || seen()["members"][leader as usize - 1]["health"] == "unreachable");
+    let warnings = seen()["warnings"].to_string();
+    kill(cluster.process(leader), Signal::SIGCONT).unwrap();
+    assert!(warnings.contains(&format!("no connection to node {leader} at 127.0.0.1")), "{warnings}");
+}
+
+/// It ends with this value.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+#[test]
+fn every_view_says_that_a_full_disk_stops_all_permits() {
+    let (directory, port) = (TempDir::new().unwrap(), free_base_port());
+    let [client, peer, watch] = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", port + offset));
+    let start = |reserve: &str| {
+        let mut node = tollgate();
+        node.args(["server", "--node-id", "1", "--disk-reserve", reserve, "--data-dir"])
+            .arg(directory.path().join("data"));
+        node.args(["--listen-client", &client, "--listen-peer", &peer, "--listen-http", &watch]);
+        node.args(["--member", &format!("id=1,peer={peer},client={client}")]);
+        Process(node.stderr(Stdio::null()).spawn().unwrap())
+    };
+    let run = |args: &[&str]| {
+        let mut command = tollgate();
+        command.args(args).args(["--nodes", &client, "--timeout", "30s"]);
+        answer(command)
+    };
+    let file = directory.path().join("resource.toml");
+    std::fs::write(&file, daily("t/a", 10)).unwrap();
+    let node = start("1MiB");
+    run(&["resource", "apply", "-f", file.to_str().unwrap()]).expect(0, "");
+    run(&["top"]).expect(0, "granting");
+    drop(node);
+
+    // No disk has this reserve.
+    let _node = start("900000GiB");
+    let why = "Nothing is granted, because the leader has less room on its disk";
+    eventually("the disk is checked", || run(&["resource", "why", "t/a"]).stdout.starts_with(why));
+    run(&["top"]).expect(0, why).expect(0, "stopped");
+    run(&["cluster", "status"]).expect(0, why).expect(0, "HEALTH").expect(0, "disk low");
+    let overview = get(&client, "/v1/overview");
+    assert_eq!(overview["totals"]["stopped"], 1);
+    assert!(overview["notices"][0].as_str().unwrap().starts_with(why), "{overview}");
+}
