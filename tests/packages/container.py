@@ -44,7 +44,8 @@ class Image:
         run("tar", "--extract", "--numeric-owner", "--file", root.parent / "layer.tar", "--directory", root)
         (root / "proc").mkdir()
 
-    def command(self, arguments: list[str], mounts: list[Mount], env: dict[str, str], user: str = "", group: str = "") -> Command:
+    def command(self, mounts: list[Mount], env: dict[str, str], user: str = "", group: str = "") -> Command:
+        """Runs the entry point, with the arguments that you append."""
         steps: list[Command] = [["mount", "--bind", "-o", "ro", self.root, self.root]]
         for mount in [*mounts, *DEVICES]:
             target = self.root / mount.target.lstrip("/")
@@ -60,9 +61,9 @@ class Image:
             f"--groups={group}",
             str(self.root),
         ]
-        steps.append(["exec", "env", "-i", *variables, *enter, *self.config["Entrypoint"], *(arguments or self.config["Cmd"])])
+        steps.append(["exec", "env", "-i", *variables, *enter, *self.config["Entrypoint"]])
         script = " && ".join(shlex.join(map(str, step)) for step in steps)
-        return ["unshare", "--mount", "--pid", "--fork", "sh", "-c", script]
+        return ["unshare", "--mount", "--pid", "--fork", "sh", "-c", f'{script} "$@"', "container"]
 
 
 def volume(path: Path, owner: int, group: int, mode: int) -> Path:

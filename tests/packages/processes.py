@@ -3,11 +3,11 @@
 import json
 import os
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 # Ten permits that never come back within a test.
@@ -53,22 +53,30 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
         time.sleep(0.2)
 
 
-def wait_for_port(node: subprocess.Popen[bytes], address: str = "127.0.0.1:7600") -> None:
-    def listens() -> bool:
+def wait_until_ready(node: subprocess.Popen[bytes], monitoring: str = "127.0.0.1:7602") -> None:
+    def is_ready() -> bool:
         assert node.poll() is None, "the node has exited"
-        host, port = address.split(":")
-        with socket.socket() as probe:
-            return probe.connect_ex((host, int(port))) == 0
+        return answers_200(HTTPConnection(monitoring, timeout=PATIENCE_SECONDS), "/readyz")
 
-    wait_until("the node listens", listens)
+    wait_until("the node is ready", is_ready)
+
+
+def answers_200(connection: HTTPConnection, path: str) -> bool:
+    with closing(connection):
+        try:
+            connection.request("GET", path)
+            return connection.getresponse().status == 200
+        except (OSError, HTTPException):
+            return False
 
 
 def define_resource(*tollgate: str | Path, env: Mapping[str, str] | None = None) -> None:
     run(*tollgate, "resource", "apply", "--file=-", "--timeout=60s", stdin=RESOURCE, env=env)
 
 
-def acquire(*tollgate: str | Path, env: Mapping[str, str] | None = None) -> int:
+def acquire(*tollgate: str | Path, env: Mapping[str, str] | None = None, nodes: str = "") -> int:
     """Takes a permit, and returns how many are left."""
-    permit = json.loads(run(*tollgate, "acquire", "vendor", "--output=json", "--timeout=60s", env=env))
+    options = ["--output=json", "--timeout=60s", *([f"--nodes={nodes}"] if nodes else [])]
+    permit = json.loads(run(*tollgate, "acquire", "vendor", *options, env=env))
     assert permit["decision"] == "granted"
     return int(permit["usage"][0]["available"])

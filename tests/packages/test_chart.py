@@ -53,6 +53,7 @@ def test_kubernetes_accepts_the_objects(name: str) -> None:
     ("values", "message"),
     [
         ({"replicas": 1}, "founders=1"),
+        ({"founders": 1}, "second cluster"),
         ({"founders": 2}, "founders"),
         ({"replica": 5}, "replica"),
         ({"storage": {"size": "8 GB"}}, "size"),

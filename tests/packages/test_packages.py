@@ -17,9 +17,7 @@ from release import ROOT
 
 from container import Image, Mount, volume
 from network import Network
-from processes import Command, acquire, define_resource, package, run, running, terminate, wait_for_port
-
-FOUNDING = {"TOLLGATE_NODE_ID": "1", "TOLLGATE_MEMBERS": "id=1,peer=127.0.0.1:7601,client=127.0.0.1:7600"}
+from processes import Command, acquire, define_resource, package, run, running, terminate, wait_until_ready
 
 
 @pytest.fixture
@@ -35,13 +33,12 @@ def home(tmp_path: Path) -> dict[str, str]:
         "TOLLGATE_LISTEN_HTTP": http,
         "TOLLGATE_NODES": client,
     }
-    ports |= FOUNDING | {"TOLLGATE_MEMBERS": f"id=1,peer={peer},client={client}"}
-    return ports | {"HOME": str(tmp_path), "PATH": os.environ["PATH"], "TOLLGATE_DATA_DIR": str(tmp_path / "data")}
+    return ports | {"HOME": str(tmp_path), "PATH": os.environ["PATH"]}
 
 
 def grants_a_permit(server: Command, tollgate: Command, env: dict[str, str]) -> None:
     with running(*server, env=env) as node:
-        wait_for_port(node, env["TOLLGATE_NODES"])
+        wait_until_ready(node, env.get("TOLLGATE_LISTEN_HTTP", "127.0.0.1:7602"))
         define_resource(*tollgate, env=env)
         assert acquire(*tollgate, env=env) == 9
         assert terminate(node) == 0
@@ -88,7 +85,7 @@ def test_the_debian_package(scratch: Path) -> None:
     state = f"/var/lib/{unit['Service']['StateDirectory']}"
     run("chroot", root, "install", "--directory", "--owner=tollgate", "--mode", unit["Service"]["StateDirectoryMode"], state)
     as_user: Command = ["chroot", "--userspec=tollgate:tollgate", root]
-    env = {"PATH": os.environ["PATH"], "TOLLGATE_NODES": "127.0.0.1:7600"} | FOUNDING
+    env = {"PATH": os.environ["PATH"]}
     grants_a_permit([*as_user, *shlex.split(unit["Service"]["ExecStart"])], [*as_user, "/usr/bin/tollgate"], env)
 
     configuration = root / "etc/tollgate/tollgate.toml"
@@ -112,11 +109,11 @@ def test_the_image_serves_and_resolves_names(image: Image, network: Network, scr
     network.names["in-dns.acme.example"] = ["127.0.0.1"]
     files = [Mount(scratch / name, f"/etc/{name}") for name in ("hosts", "nsswitch.conf", "resolv.conf")]
 
-    with running(*image.command([], [data], FOUNDING)) as node:
-        wait_for_port(node)
+    with running(*image.command([data], {}), *image.config["Cmd"]) as node:
+        wait_until_ready(node)
         define_resource(os.environ["STATIC"], env={})
-        for name in ("in-hosts", "in-dns"):
-            assert "granted" in run(*image.command(["acquire", "vendor", f"--nodes={name}:7600"], files, {}))
+        assert acquire(*image.command(files, {}), nodes="in-hosts:7600") == 9
+        assert acquire(*image.command(files, {}), nodes="in-dns:7600") == 8
         assert (data.source / "identity.toml").stat().st_uid == user
         assert terminate(node) == 0
 
@@ -130,10 +127,10 @@ def test_the_image_trusts_public_authorities(image: Image, scratch: Path) -> Non
     run(tollgate, "cert", "authority", "--dir", pki)
     run(tollgate, "cert", "node", "1", "--host=127.0.0.1", "--dir", pki)
     tls = f"--tls-client=certificate={pki}/node-1.pem,key={pki}/node-1.key"
-    with running(tollgate, "server", tls, "--data-dir", scratch / "data", env=FOUNDING) as node:
-        wait_for_port(node)
+    with running(tollgate, "server", tls, "--data-dir", scratch / "data", env={}) as node:
+        wait_until_ready(node)
         status = ["cluster", "status", "--nodes=https://127.0.0.1:7600", "--timeout=60s"]
-        run(*image.command(status, [Mount(pki / "ca.pem", "/etc/ssl/certs/ca-certificates.crt")], {}))
+        run(*image.command([Mount(pki / "ca.pem", "/etc/ssl/certs/ca-certificates.crt")], {}), *status)
 
 
 def test_the_same_input_gives_the_same_bytes(tmp_path: Path) -> None:

@@ -2,7 +2,8 @@
 # `tollgate cluster remove`. Afterwards, delete their volume claims.
 replicas: 3
 
-# How many of the first pods found the cluster. The others only join. Set it to 1 for a single node.
+# How many of the first pods found the cluster; the others only join. It must be more than half of `replicas`: 1 for a single
+# node, 3 for up to five nodes, 5 for up to nine. Changing it restarts the pods one by one.
 founders: 3
 
 # The name that all nodes share. You cannot change it later.

@@ -1,6 +1,9 @@
 {{- if and .Values.replicas (lt (int .Values.replicas) (int .Values.founders)) }}
 {{- fail "replicas is less than founders, but all founders must run: for a single node, set founders=1" }}
 {{- end }}
+{{- if le (mul .Values.founders 2) (int64 .Values.replicas) }}
+{{- fail "founders must be more than half of replicas: a minority that lost its disks would found a second cluster" }}
+{{- end }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secret) -}}
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,0 +1,121 @@
+"""The chart's pods found a cluster, lose disks, grow and shrink, and never forget a permit."""
+
+import json
+import os
+import secrets
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from chart import Json, needs_helm
+from container import Image
+from control_plane import DOMAIN, ControlPlane
+from network import Network
+from processes import acquire, define_resource, run
+
+pytestmark = needs_helm
+
+SERVICE = f"acme-tollgate.{DOMAIN}"
+
+
+@pytest.fixture
+def kubernetes(image: Image, network: Network, scratch: Path) -> Iterator[ControlPlane]:
+    control_plane = ControlPlane(image, network, scratch)
+    yield control_plane
+    control_plane.close()
+
+
+def members(kubernetes: ControlPlane) -> list[Json]:
+    status = run(*kubernetes.pods[0].tollgate, "cluster", "status", "--output=json", "--timeout=60s")
+    return list(json.loads(status)["members"])
+
+
+def settle(kubernetes: ControlPlane) -> dict[int, int]:
+    """Waits until the members are the pods, and all are voters. Returns the node id of each pod."""
+    kubernetes.wait_until_ready()
+    ordinals = {f"{pod.host}:7601": ordinal for ordinal, pod in kubernetes.pods.items()}
+    ids = {}
+
+    def all_vote() -> bool:
+        now = members(kubernetes)
+        ids.update({ordinals[member["peer_address"]]: member["id"] for member in now})
+        return len(now) == len(ordinals) and all(member["role"] == "voter" and member["reachable"] for member in now)
+
+    kubernetes.wait_until("all pods vote", all_vote)
+    return ids
+
+
+def lose_with_its_disk(kubernetes: ControlPlane, ordinal: int) -> None:
+    before = settle(kubernetes)
+    kubernetes.destroy_pod(ordinal)
+    kubernetes.destroy_volumes(ordinal)
+    after = settle(kubernetes)
+    assert after.pop(ordinal) not in before.values()
+    assert after.items() <= before.items()
+
+
+def test_three_pods_lose_their_disks_one_by_one_and_heal(kubernetes: ControlPlane) -> None:
+    kubernetes.pending = {2}
+    kubernetes.install({})
+    kubernetes.wait_until("two pods run", lambda: all(pod.has_started for pod in kubernetes.pods.values()))
+    assert not kubernetes.ready
+    kubernetes.pods[1].terminate()  # Process 1 ignores signals for which it has no handler yet.
+    kubernetes.destroy_pod(1)
+    kubernetes.pending = set()
+    settle(kubernetes)
+    define_resource(*kubernetes.pods[0].tollgate)
+
+    # Pod 0 comes first: in other systems, it founds a second cluster. In the end, none of the first disks is left.
+    for ordinal in range(3):
+        assert acquire(*kubernetes.pods[ordinal].tollgate) == 9 - ordinal
+        lose_with_its_disk(kubernetes, ordinal)
+    assert acquire(*kubernetes.pods[0].tollgate, nodes=f"{SERVICE}:7600") == 6
+
+
+def test_pods_with_tls_and_tokens_heal_restart_and_scale(kubernetes: ControlPlane, scratch: Path) -> None:
+    tollgate, pki = os.environ["STATIC"], scratch / "pki"
+    run(tollgate, "cert", "authority", "--dir", pki)
+    hosts = ("*.tollgate.tollgate", f"*.acme-tollgate-peers.{DOMAIN}", SERVICE)
+    run(tollgate, "cert", "node", "1", *(f"--host={host}" for host in hosts), "--dir", pki)
+    files = {"tls.crt": "node-1.pem", "tls.key": "node-1.key", "ca.crt": "ca.pem"}
+    kubernetes.create_secret("tls", {key: (pki / file).read_text() for key, file in files.items()})
+    kubernetes.create_secret("administrator", {"token": secrets.token_hex(32)})
+    values: Json = {"tls": {"secret": "tls"}, "tokens": {"administratorSecret": "administrator"}, "drainSeconds": 1}
+
+    kubernetes.install(values)
+    settle(kubernetes)
+    define_resource(*kubernetes.pods[0].tollgate)
+    assert acquire(*kubernetes.pods[0].tollgate) == 9
+    lose_with_its_disk(kubernetes, 0)
+
+    three = settle(kubernetes)
+    kubernetes.pods[1].terminate()
+    kubernetes.destroy_pod(1)
+    assert settle(kubernetes) == three
+
+    kubernetes.install(values | {"replicas": 5})
+    assert not kubernetes.outdated()
+    five = settle(kubernetes)
+    assert three.items() < five.items()
+    assert acquire(*kubernetes.pods[4].tollgate) == 8
+
+    for last in (4, 3):
+        run(*kubernetes.pods[0].tollgate, "cluster", "remove", str(five[last]), "--timeout=60s")
+        kubernetes.install(values | {"replicas": last})
+        kubernetes.destroy_pod(last)
+        kubernetes.destroy_volumes(last)
+    assert settle(kubernetes) == three
+    assert acquire(*kubernetes.pods[0].tollgate, nodes=f"https://{SERVICE}:7600") == 7
+
+
+def test_a_single_pod_grows_to_three(kubernetes: ControlPlane) -> None:
+    kubernetes.install({"founders": 1, "replicas": 1})
+    settle(kubernetes)
+    define_resource(*kubernetes.pods[0].tollgate)
+    assert acquire(*kubernetes.pods[0].tollgate) == 9
+    kubernetes.install({})
+    settle(kubernetes)
+    assert kubernetes.outdated() == [0]
+    lose_with_its_disk(kubernetes, 0)
+    assert acquire(*kubernetes.pods[2].tollgate) == 8
