@@ -1,6 +1,7 @@
 """What Prometheus makes of a fleet: the metrics, the alerts in `deploy`, and every query of the Grafana dashboard."""
 
 import json
+import pathlib
 import re
 import threading
 
@@ -126,11 +127,16 @@ def test_alerts_fire_for_what_a_cluster_said(cluster, fleet, alerts, tmp_path):
         ("TollgateWorkFailsForGood", "vendor/strict", "critical"),
         ("TollgateBatchRecordsFail", "vendor/strict", "warning"),
     }
+    selected = 'ALERTS{alertstate="firing",severity=~"warning|critical|page"}'
+    if alerts == ALERTS:
+        # One cause raises one alert, of whatever severity.
+        expected -= {(name, resource, "warning") for name, resource, severity in expected if severity == "critical"}
+        selected += ' or ALERTS{alertstate="firing",alertname=~"Tollgate(Vendor|Circuit).*"}'
     samples = [
         {"labels": f'{{alertname="{name}",resource="{resource}",severity="{severity}"}}', "value": 1}
         for name, resource, severity in expected
     ]
-    firing = 'count by (alertname, resource, severity) (ALERTS{alertstate="firing",severity=~"warning|critical|page"})'
+    firing = f"count by (alertname, resource, severity) ({selected})"
     test = {
         "interval": "1m",
         "input_series": shown,
@@ -138,6 +144,34 @@ def test_alerts_fire_for_what_a_cluster_said(cluster, fleet, alerts, tmp_path):
     }
     rules = tmp_path / "test.yml"
     rules.write_text(json.dumps({"rule_files": [str(alerts)], "evaluation_interval": "1m", "tests": [test]}))
+    promtool("test", "rules", rules)
+
+
+@pytest.mark.parametrize(
+    ("up", "leads", "fires"),
+    [
+        pytest.param("1x9", "1x9", False, id="a leader"),
+        pytest.param("1x9", "1 1 0x7", True, id="no quorum"),
+        pytest.param("1 1 0x7", "1 1 stale", True, id="all dead"),
+        pytest.param("1 1 stale", "1 1 stale", True, id="all dead and no longer discovered"),
+        pytest.param("0x9", "_", True, id="dead since before Prometheus started"),
+    ],
+)
+def test_an_alert_says_that_nobody_leads(up: str, leads: str, fires: bool, tmp_path: pathlib.Path) -> None:
+    shown = [
+        {"series": labelled("up", "node"), "values": up},
+        {"series": labelled("tollgate_is_leader", "node"), "values": leads},
+        {"series": 'tollgate_is_leader{job="tollgate-other"}', "values": "1x9"},
+    ]
+    firing = 'count by (job) (ALERTS{alertname="TollgateNobodyLeads",alertstate="firing"})'
+    samples = [{"labels": f'{{job="{JOB}"}}', "value": 1}] if fires else []
+    test = {
+        "interval": "1m",
+        "input_series": shown,
+        "promql_expr_test": [{"expr": firing, "eval_time": "3m", "exp_samples": samples}],
+    }
+    rules = tmp_path / "test.yml"
+    rules.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": [test]}))
     promtool("test", "rules", rules)
 
 
