@@ -3,7 +3,7 @@
 use std::{error::Error, fmt, fs};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header, uri::Scheme};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header, uri::Scheme};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
@@ -13,7 +13,10 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-use super::settings::{TracesSettings, headers};
+use super::{
+    answer::{self, Problem},
+    settings::{TracesSettings, headers},
+};
 use crate::tls::connector;
 
 const USER_AGENT: &str = concat!("tollgate/", env!("CARGO_PKG_VERSION"));
@@ -23,8 +26,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 type Connection = SendRequest<Full<Bytes>>;
 
-/// Why spans were not taken.
-pub type Problem = Box<dyn Error + Send + Sync>;
+type ConnectError = Box<dyn Error + Send + Sync>;
 
 /// A collector of OpenTelemetry.
 pub struct Collector {
@@ -62,31 +64,34 @@ impl Collector {
             Some(connection) => self.post(connection, spans.clone()).await.ok(),
             None => None,
         };
-        let status = match answer {
-            Some(status) => status,
+        let answer = match answer {
+            Some(answer) => answer,
             None => {
-                let connection = self.connect().await?;
-                self.post(connection, spans).await?
+                let connection =
+                    self.connect().await.map_err(|error| Problem::Connection(error.to_string()))?;
+                self.post(connection, spans).await.map_err(|error| Problem::Connection(error.to_string()))?
             }
         };
-        if status.is_success() { Ok(()) } else { Err(format!("it answers {status}").into()) }
+        answer::read(answer.status(), answer.headers(), answer.body())
     }
 
-    async fn post(&mut self, mut connection: Connection, spans: Bytes) -> Result<StatusCode, hyper::Error> {
+    async fn post(
+        &mut self,
+        mut connection: Connection,
+        spans: Bytes,
+    ) -> Result<Response<Bytes>, hyper::Error> {
         connection.ready().await?;
         let mut request = Request::new(Full::new(spans));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.endpoint.path().parse().expect("the path of an address");
         *request.headers_mut() = self.headers.clone();
-        let response = connection.send_request(request).await?;
-        let status = response.status();
-        if Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await.is_ok() {
-            self.connection = Some(connection);
-        }
-        Ok(status)
+        let (head, body) = connection.send_request(request).await?.into_parts();
+        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.ok();
+        self.connection = body.is_some().then_some(connection);
+        Ok(Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
     }
 
-    async fn connect(&self) -> Result<Connection, Problem> {
+    async fn connect(&self) -> Result<Connection, ConnectError> {
         let host = self.endpoint.host().unwrap_or_default().trim_matches(['[', ']']);
         let port = self.endpoint.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
         let stream = TcpStream::connect((host, port)).await?;
@@ -97,7 +102,9 @@ impl Collector {
     }
 }
 
-async fn open(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection, Problem> {
+async fn open(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> Result<Connection, ConnectError> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     Ok(sender)

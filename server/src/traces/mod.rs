@@ -4,6 +4,7 @@
 //! queue to a thread that encodes it ([`otlp`]) and sends it to a collector ([`mod@export`]), if one is configured; the log names the trace in any
 //! case. A request never waits for a collector: when too many spans wait for it, they are dropped.
 
+mod answer;
 mod collector;
 mod context;
 mod export;

@@ -31,6 +31,12 @@ impl Received {
 
 /// Its address, and what it receives.
 pub fn start(tls: Option<Arc<ServerConfig>>) -> (String, Received) {
+    answering(tls, &[])
+}
+
+/// The same, but the first requests get these answers instead of being taken.
+pub fn answering(tls: Option<Arc<ServerConfig>>, answers: &'static [&'static str]) -> (String, Received) {
+    let mut answers = answers.iter().copied();
     let (listener, received) = (TcpListener::bind("127.0.0.1:0").unwrap(), Received::default());
     let address = listener.local_addr().unwrap();
     let (scheme, taken) = (if tls.is_some() { "https" } else { "http" }, received.clone());
@@ -38,10 +44,12 @@ pub fn start(tls: Option<Arc<ServerConfig>>) -> (String, Received) {
         for stream in listener.incoming().map(Result::unwrap) {
             // Who does not like the certificate goes away.
             let _ = match &tls {
-                Some(tls) => {
-                    serve(StreamOwned::new(ServerConnection::new(tls.clone()).unwrap(), stream), &taken)
-                }
-                None => serve(stream, &taken),
+                Some(tls) => serve(
+                    StreamOwned::new(ServerConnection::new(tls.clone()).unwrap(), stream),
+                    &taken,
+                    &mut answers,
+                ),
+                None => serve(stream, &taken, &mut answers),
             };
         }
     });
@@ -49,7 +57,11 @@ pub fn start(tls: Option<Arc<ServerConfig>>) -> (String, Received) {
 }
 
 /// Takes requests until the connection is closed.
-fn serve(stream: impl Read + Write, received: &Received) -> io::Result<()> {
+fn serve(
+    stream: impl Read + Write,
+    received: &Received,
+    answers: &mut impl Iterator<Item = &'static str>,
+) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let mut head = String::new();
@@ -61,6 +73,10 @@ fn serve(stream: impl Read + Write, received: &Received) -> io::Result<()> {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap()];
         reader.read_exact(&mut body)?;
+        if let Some(answer) = answers.next() {
+            reader.get_mut().write_all(answer.as_bytes())?;
+            continue;
+        }
         let request = ExportRequest::decode(&body[..]).unwrap();
         let resources = request.resource_spans.into_iter().flat_map(|of| of.scope_spans);
         let (last_head, spans) = &mut *received.0.lock().unwrap();

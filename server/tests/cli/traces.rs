@@ -239,6 +239,27 @@ fn a_collector_with_tls_is_shown_a_key() {
 }
 
 #[test]
+fn rejected_spans_are_logged_and_a_busy_collector_is_asked_again() {
+    const ANSWERS: &[&str] = &[
+        // `partial_success`, with one rejected span and a message.
+        "HTTP/1.1 200 OK\r\ncontent-length: 13\r\n\r\n\x0a\x0b\x08\x01\x12\x07too old",
+        "HTTP/1.1 429 Too Many Requests\r\nretry-after: 1\r\ncontent-length: 0\r\n\r\n",
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n",
+    ];
+    let (address, received) = collector::answering(None, ANSWERS);
+    let node = Node::start(&address, &[]);
+    let ask = |span| post(&node.client, "/v1/permits", span, &json!({ "resource": "test/traced" }));
+    let permit = ask("00000000000000d1")["permit_id"].as_str().unwrap().to_owned();
+    eventually("the rejection", || node.log().contains(r#"it rejects 1 of the spans: "too old""#));
+    post(&node.client, &format!("/v1/permits/{permit}/release"), "", &json!({}));
+    ask("00000000000000d2");
+    let parents: Vec<_> = received.spans(1).iter().map(|span| span.parent_span_id[7]).collect();
+    assert_eq!(parents, [0xd2], "what was rejected is not sent again");
+    eventually("the recovery", || node.log().contains("takes traces again"));
+    assert!(!node.log().contains("it answers"), "nothing else was lost: {}", node.log());
+}
+
+#[test]
 fn settings_that_cannot_be_used_are_named() {
     let refused = |settings: &[&str], code, problem: &str| {
         let mut server = tollgate();
