@@ -8,6 +8,8 @@ use std::{
     process::ExitCode,
 };
 
+use http::Uri;
+use tokio_rustls::rustls::pki_types::{DnsName, ServerName};
 use tollgate_cli::{Code, Failure, print};
 use tollgate_replica::{clock, members::NodeId};
 
@@ -17,7 +19,9 @@ use crate::tls::{
 };
 
 /// The authority outlives the certificates that it signs.
-const AUTHORITY_DAYS: u32 = 3_650;
+pub(super) const AUTHORITY_DAYS: u32 = 3_650;
+
+const CERTIFICATE_DAYS: u32 = 365;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -26,14 +30,14 @@ pub struct Args {
     /// The directory to read and write the files in.
     #[arg(long, global = true, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// How many days a certificate is valid.
-    #[arg(long, global = true, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
-    days: u32,
+    /// How many days the certificate is valid [default: 365, for the authority 3650].
+    #[arg(long, global = true, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3_650))]
+    days: Option<u32>,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Creates the certificate authority, valid for ten years. Give ca.pem to all nodes and clients, and keep ca.key offline.
+    /// Creates the certificate authority. Give ca.pem to all nodes and clients, and keep ca.key offline.
     Authority,
     /// Creates a node's certificate, for all its ports: node-ID.pem and node-ID.key.
     Node {
@@ -42,8 +46,8 @@ enum What {
         /// The name of the cluster.
         #[arg(long, default_value = "tollgate")]
         cluster: String,
-        /// A DNS name or IP address that clients use to reach the node. Repeat for each.
-        #[arg(long = "host", value_name = "HOST", required = true)]
+        /// A DNS name or IP address that clients use to reach the node, without a port. Repeat for each.
+        #[arg(long = "host", value_name = "HOST", required = true, value_parser = host)]
         hosts: Vec<String>,
     },
     /// Creates a client's certificate: NAME.pem and NAME.key.
@@ -54,8 +58,10 @@ enum What {
 }
 
 pub fn run(Args { what, dir, days }: Args) -> Result<ExitCode, Failure> {
+    let is_authority = matches!(what, What::Authority);
+    let days = days.unwrap_or(if is_authority { AUTHORITY_DAYS } else { CERTIFICATE_DAYS });
     let written = match what {
-        What::Authority => create_authority(&dir, "Tollgate")?,
+        What::Authority => create_authority(&dir, "Tollgate", days)?,
         What::Node { id, cluster, hosts } => issue_to_node(&dir, id, &cluster, hosts, days)?,
         What::Client { name } => {
             if name.is_empty() || name.contains('/') {
@@ -69,12 +75,39 @@ pub fn run(Args { what, dir, days }: Args) -> Result<ExitCode, Failure> {
             write(&dir, &name, &issued.map_err(|error| Failure::new(error.to_string()))?)?
         }
     };
-    print(&format!("wrote {written}"))?;
+    print(&format!("wrote {written}, valid for {days} day{}", if days == 1 { "" } else { "s" }))?;
+    // Less a day, so that an authority and its certificates can be made for the same time.
+    if !is_authority && authority(&dir)?.ends_at < Validity::days(clock::wall(), days - 1).until {
+        eprintln!(
+            "warning: the authority expires before this certificate, and clients may refuse both from then on"
+        );
+    }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Reads a DNS name, which may begin with `*.`, or an IP address. A certificate for anything else would match no address.
+fn host(text: &str) -> Result<String, String> {
+    let is_host = |text: &str| ServerName::try_from(text).is_ok();
+    let bare = text.trim_matches(['[', ']']);
+    if is_host(bare) || text.strip_prefix("*.").is_some_and(|domain| DnsName::try_from(domain).is_ok()) {
+        return Ok(bare.to_owned());
+    }
+    let address = text.parse::<Uri>().ok();
+    match address
+        .as_ref()
+        .and_then(Uri::host)
+        .map(|host| host.trim_matches(['[', ']']))
+        .filter(|host| is_host(host))
+    {
+        Some(host) => {
+            Err(format!("a certificate names a host without scheme, port or path: use --host {host}"))
+        }
+        None => Err("must be one DNS name or IP address, such as node1.example or 10.0.0.1".to_owned()),
+    }
+}
+
 /// An authority of this name. One that exists is never replaced: all that it has signed would be void.
-pub(super) fn create_authority(dir: &Path, name: &str) -> Result<String, Failure> {
+pub(super) fn create_authority(dir: &Path, name: &str, days: u32) -> Result<String, Failure> {
     if dir.join("ca.pem").exists() {
         let problem = format!(
             "{} already exists: replacing it would invalidate the certificates that it has signed",
@@ -82,7 +115,7 @@ pub(super) fn create_authority(dir: &Path, name: &str) -> Result<String, Failure
         );
         return Err(Failure::with(Code::Conflict, problem));
     }
-    let authority = Authority::new(name, Validity::days(clock::wall(), AUTHORITY_DAYS));
+    let authority = Authority::new(name, Validity::days(clock::wall(), days));
     let authority = authority.map_err(|error| Failure::new(error.to_string()))?;
     // If this fails, writing the files fails too and reports the error.
     let _ = DirBuilder::new().recursive(true).mode(0o700).create(dir);

@@ -56,8 +56,11 @@ impl<S: Services> Service<Request<Body>> for RequireTls<S> {
         if !OtherSide::of(request.extensions()).is_some_and(OtherSide::lacks_tls) {
             return Either::Right(self.0.call(request));
         }
-        let problem = "this port speaks TLS: let its address begin with https:// (TOLLGATE_NODES)".to_owned();
-        let response = refused(&request, StatusCode::BAD_REQUEST, Code::InvalidArgument, problem);
+        let problem = match request.uri().path().starts_with("/tollgate.peer.") {
+            true => "it requires TLS, and the calling node has none: set [tls.peer] on every node",
+            false => "this port speaks TLS: let its address begin with https:// (TOLLGATE_NODES)",
+        };
+        let response = refused(&request, StatusCode::BAD_REQUEST, Code::InvalidArgument, problem.to_owned());
         Either::Left(ready(Ok(response.map(Body::new))))
     }
 }

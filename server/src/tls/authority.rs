@@ -53,6 +53,8 @@ impl Validity {
 pub struct Authority {
     /// Its own certificate, in PEM: what others are given as the authority.
     pub certificate: String,
+    /// When that expires.
+    pub ends_at: WallTime,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -63,7 +65,7 @@ impl Authority {
         let mut params = params_of_authority(name);
         set_validity(&mut params, validity);
         let certificate = params.self_signed(&key)?.pem();
-        Ok(Authority { certificate, issuer: Issuer::new(params, key) })
+        Ok(Authority { certificate, ends_at: validity.until, issuer: Issuer::new(params, key) })
     }
 
     /// The one that was made earlier, by its files.
@@ -77,7 +79,8 @@ impl Authority {
         if key.public_key_raw() != &*parsed.public_key().subject_public_key.data {
             return Err("the key is not that of the certificate".to_owned());
         }
-        Ok(Authority { certificate, issuer: Issuer::new(params, key) })
+        let ends_at = WallTime(parsed.validity().not_after.timestamp().saturating_mul(1_000_000_000));
+        Ok(Authority { certificate, ends_at, issuer: Issuer::new(params, key) })
     }
 
     /// Its private key, in PEM.

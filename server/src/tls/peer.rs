@@ -6,10 +6,10 @@
 //! A node that gets its id from the cluster cannot know it beforehand. Its certificate has the name `*.tollgate.tollgate`, which stands
 //! for every id.
 
-use std::sync::Arc;
+use std::{io, iter, sync::Arc};
 
 use tokio_rustls::rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, SignatureScheme,
     client::danger::HandshakeSignatureValid,
     pki_types::{CertificateDer, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
@@ -36,6 +36,14 @@ pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
         _ => None,
     });
     names.collect()
+}
+
+/// Whether a handshake failed because the other side answered in plain text.
+pub fn speaks_no_tls(error: &(dyn std::error::Error + 'static)) -> bool {
+    let causes = iter::successors(Some(error), |cause| cause.source());
+    let mut of_tls =
+        causes.filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<Error>());
+    of_tls.any(|error| *error == Error::InvalidMessage(InvalidMessage::InvalidContentType))
 }
 
 /// Whether the name is that of some node of the cluster.

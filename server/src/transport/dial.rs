@@ -34,6 +34,8 @@ pub struct Dialer {
 pub(super) enum Lost {
     #[error("it cannot be reached: {}", innermost(.0))]
     Unreachable(#[from] tonic::transport::Error),
+    #[error("it has no TLS, and this node requires it: set [tls.peer] on every node")]
+    LacksTls,
     #[error("it does not answer in time")]
     TimedOut,
     #[error("it refuses: {}", refusal(.0))]
@@ -59,6 +61,7 @@ impl Dialer {
         let encrypted = self.endpoint("https", address)?.tls_config(tls.client_config(&name))?;
         match connect_by(encrypted).await {
             Err(_) if tls.accepts_plaintext() => connect_by(self.endpoint("http", address)?).await,
+            Err(Lost::Unreachable(error)) if peer::speaks_no_tls(&error) => Err(Lost::LacksTls),
             connected => connected,
         }
     }

@@ -13,8 +13,10 @@ use nix::{
     unistd::Pid,
 };
 use tempfile::TempDir;
+use tollgate_replica::clock;
 use tollgate_server::tls::{
     ClientCertificates, PortTls,
+    authority::{Authority, Validity},
     material::{Callers, Files, Material},
 };
 
@@ -67,6 +69,36 @@ fn certificates_of_a_small_cluster_are_made_by_a_few_commands() {
     for callers in [Callers::Clients, Callers::Nodes { cluster: "tollgate".to_owned(), node: Some(1) }] {
         Material::new(&settings, &callers, Files::read(&settings).unwrap()).unwrap();
     }
+}
+
+#[test]
+fn a_certificate_is_for_hosts_and_for_the_days_that_were_asked_for() {
+    let directory = TempDir::new().unwrap();
+    let run = |args: &str| tollgate(directory.path(), args).output().unwrap();
+    assert!(run("cert authority --days 30").status.success());
+    let read = |file: &str| fs::read_to_string(directory.path().join(file)).unwrap();
+    let ends_at = Authority::read(read("ca.pem"), &read("ca.key")).unwrap().ends_at;
+    let after = |days| Validity::days(clock::wall(), days).until;
+    assert!((after(29)..after(31)).contains(&ends_at), "{ends_at:?}");
+
+    for (host, cure) in [
+        ("node1.example:7600", "use --host node1.example"),
+        ("https://node1.example/", "use --host node1.example"),
+        ("10.0.0.1:7600", "use --host 10.0.0.1"),
+        ("[::1]:7600", "use --host ::1"),
+        ("a.example,b.example", "must be one DNS name"),
+    ] {
+        let refused = run(&format!("cert node 1 --host {host}"));
+        assert!(
+            refused.status.code() == Some(2) && text(&refused).contains(cure),
+            "{host}: {}",
+            text(&refused)
+        );
+    }
+    assert!(!directory.path().join("node-1.key").exists());
+    let made = run("cert node 1 --host ::1 --host [fe80::1] --host *.tollgate.svc --days 30");
+    assert!(made.status.success() && made.stderr.is_empty(), "{}", text(&made));
+    assert!(text(&run("cert client worker")).contains("the authority expires before this certificate"));
 }
 
 /// A cluster that ends with this value, and its nodes too.

@@ -26,7 +26,7 @@ use tonic::{
     transport::{Certificate, ClientTlsConfig, Endpoint, Identity},
 };
 
-use crate::cluster::{ADMINISTRATOR, Cluster, create};
+use crate::cluster::{ADMINISTRATOR, Cluster, create, get};
 
 /// The files of a node, by the authority that this directory has, with the name of the node `named`. Clients reach it at 127.0.0.1.
 fn files(directory: &TempDir, id: NodeId, named: NodeId, plaintext: bool) -> PortTls {
@@ -105,6 +105,27 @@ async fn nodes_with_and_without_tls_speak_while_they_move() {
     let cluster = Cluster::start(3, settings).await;
     reachable(&cluster.administrator().await, &[1, 2, 3]).await;
     assert!(Path::new(&cluster.directory.path().join("certificate-2.pem")).exists());
+}
+
+#[tokio::test]
+async fn both_nodes_say_that_one_of_them_has_no_tls() {
+    let settings = |directory: &TempDir, id| Settings {
+        tls_peer: (id == 2).then(|| files(directory, id, id, false)),
+        ..Settings::default()
+    };
+    let cluster = Cluster::start(2, settings).await;
+    for (member, words) in
+        cluster.members.iter().zip(["it requires TLS, and the calling node has none", "it has no TLS"])
+    {
+        let mut said = String::new();
+        let asked = async {
+            while !said.contains(words) {
+                sleep(Duration::from_millis(50)).await;
+                said = get(&member.http_address, "/readyz", None).await;
+            }
+        };
+        assert!(timeout(Duration::from_secs(30), asked).await.is_ok(), "{said}");
+    }
 }
 
 /// Works until `stop`, and returns how often it was granted a permit.

@@ -83,7 +83,7 @@ impl Layout {
         let directory = self.certificates();
         let made = absent_is_fine(fs::remove_dir_all(&directory)).and_then(|()| fs::create_dir(&directory));
         made.map_err(|error| Failure::new(format!("cannot write into {}: {error}", directory.display())))?;
-        cert::create_authority(&directory, "tollgate dev")?;
+        cert::create_authority(&directory, "tollgate dev", cert::AUTHORITY_DAYS)?;
         for id in self.ids() {
             let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
             cert::issue_to_node(&directory, id, CLUSTER, hosts, CERTIFICATE_DAYS)?;
