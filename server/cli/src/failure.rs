@@ -4,6 +4,8 @@ use std::process::ExitCode;
 
 use tollgate_client::Error;
 
+use crate::escape;
+
 /// Why a command failed.
 #[derive(Debug)]
 pub struct Failure {
@@ -56,7 +58,7 @@ impl Failure {
 
     /// Prints the failure to standard error, and returns its exit code.
     pub fn report(self) -> ExitCode {
-        eprintln!("error: {}", self.message);
+        eprintln!("error: {}", escape::lines(&self.message));
         if let Some(advice) = self.advice {
             eprintln!("  {advice}");
         }

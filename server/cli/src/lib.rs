@@ -7,6 +7,7 @@ pub mod backup;
 mod bench;
 mod cluster;
 mod decision;
+mod escape;
 mod failure;
 mod history;
 mod input;

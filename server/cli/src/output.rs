@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde_json::Value;
 pub use tollgate_definitions::json::{seconds, wire_seconds};
 
-use super::Failure;
+use super::{Failure, escape};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -30,7 +30,7 @@ impl Output {
 
 /// Prints lines. A reader that has seen enough (`| head`) is no failure.
 pub fn print(text: &str) -> Result<(), Failure> {
-    match writeln!(io::stdout().lock(), "{}", text.trim_end_matches('\n')) {
+    match writeln!(io::stdout().lock(), "{}", escape::lines(text.trim_end_matches('\n'))) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failure::new(format!("cannot write to standard output: {error}")))
         }

@@ -2,8 +2,12 @@
 
 pub use tollgate_presentation::text::thousands;
 
+use crate::escape;
+
 /// Columns under headings, two spaces apart; numbers are aligned to the right.
 pub fn table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> String {
+    let rows: Vec<[String; N]> =
+        rows.iter().map(|row| row.each_ref().map(|cell| escape::cell(cell))).collect();
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());
         cells.chain([headings[column].chars().count()]).max().unwrap_or_default()

@@ -60,6 +60,11 @@ pub fn visible(name: &str) -> Cow<'_, str> {
     Cow::Owned(seen.collect::<String>().trim().to_owned())
 }
 
+/// Whether a terminal obeys the character instead of showing it: a control character, or one that turns the direction of writing.
+pub fn steers_terminals(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

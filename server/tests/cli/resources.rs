@@ -134,3 +134,22 @@ fn the_samples_are_there_and_listed() {
     cluster.tollgate(&["resource", "usage", "salesforce/acme"]).expect(0, "crm-sync").expect(0, "100,000");
     cluster.tollgate(&["resource", "usage", "no/such"]).expect(5, "error");
 }
+
+#[test]
+fn a_description_cannot_steer_the_terminal() {
+    let cluster = Cluster::start();
+    // TOML can write the second without escapes.
+    for description in [r"\u001b[2J\nall/fine  open\u0007", r#"\"\u009b31m\u202e\\"#] {
+        cluster.define(&ONE.replace("\n\n[[", &format!("\ndescription = \"{description}\"\n[[")));
+        for args in ["list", "list --output json", "get test/one", "get test/one --output json"] {
+            let shown = cluster
+                .tollgate(&[&["resource"][..], &args.split(' ').collect::<Vec<_>>()].concat())
+                .expect(0, "\\u00");
+            assert!(!shown.stdout.contains(['\u{1b}', '\u{7}', '\u{9b}', '\u{202e}']), "{shown:?}");
+            assert!(args != "list" || !shown.stdout.contains("\nall/fine"), "{shown:?}");
+        }
+        let exported =
+            cluster.file("exported.toml", &cluster.tollgate(&["resource", "get", "test/one"]).stdout);
+        cluster.tollgate(&["resource", "apply", "-f", exported.to_str().unwrap()]).expect(0, "unchanged");
+    }
+}

@@ -11,6 +11,7 @@ use crate::{
     duration::format,
     message::{SCOPE_VALUES, duration, feedback_rules_to_wire, waiters_per_consumer},
     reflect::{Reflect, is_duration, oneof, word_of},
+    text::steers_terminals,
 };
 
 /// Writes resources so that reading them gives the same definitions. Leaves out what the server sets, such as the generation.
@@ -99,9 +100,20 @@ fn lines(message: &DynamicMessage) -> String {
     lines.into_iter().map(|(key, value)| key + " = " + &value).collect()
 }
 
+/// A string in TOML syntax. The library leaves some characters as they are that a terminal would obey.
+fn quoted(text: &str) -> String {
+    if !text.contains(|character: char| steers_terminals(character) && !character.is_ascii()) {
+        return toml::Value::from(text).to_string();
+    }
+    let escaped = |character: char| match steers_terminals(character) || matches!(character, '"' | '\\') {
+        true => format!("\\u{:04X}", u32::from(character)),
+        false => character.to_string(),
+    };
+    format!("\"{}\"", text.chars().map(escaped).collect::<String>())
+}
+
 /// A value in TOML syntax. Returns `None` for a value that needs a table, and for one that a file cannot express.
 fn literal(field: &FieldDescriptor, value: &Value) -> Option<String> {
-    let quoted = |text: &str| toml::Value::from(text).to_string();
     match (value, field.kind()) {
         (Value::String(text), _) => Some(quoted(text)),
         (Value::Bool(is), _) => Some(is.to_string()),
