@@ -26,6 +26,8 @@ task_local! {
 pub struct Bearer {
     /// The token's id.
     pub id: TokenId,
+    /// The id of its team.
+    pub team: TokenId,
     /// The token.
     pub token: Token,
 }
@@ -50,6 +52,11 @@ pub fn is_restricted() -> bool {
 /// The token of the current request's bearer, if it was sent with one.
 pub fn token() -> Option<TokenId> {
     BEARER.try_with(|bearer| bearer.id).ok()
+}
+
+/// The team of that token.
+pub fn team() -> Option<TokenId> {
+    BEARER.try_with(|bearer| bearer.team).ok()
 }
 
 /// That bearer.

@@ -29,6 +29,7 @@ pub use self::{
     batch::{Decided, RoutedBatch},
     routed_call::RoutedCall,
 };
+use crate::access::actor;
 
 /// How long after its arrival a call may still wait for a leader, or be retried on another one. A cluster without a
 /// quorum responds within this time, whatever the deadline. For a request that waits in the queue, the time starts again
@@ -161,7 +162,10 @@ impl Router {
 
     /// Sends calls to the leader. A leader of an earlier version would ignore what it does not know. So calls that need
     /// a later log version go to this node's own replica, which refuses them and names the members to upgrade.
-    fn send(&self, leader: NodeId, calls: Vec<Call>) -> Replies {
+    fn send(&self, leader: NodeId, mut calls: Vec<Call>) -> Replies {
+        if calls.iter().any(Call::is_audited) && self.status.borrow().rules >= LogVersion::AUDIT {
+            calls = calls.into_iter().map(actor::attributed).collect();
+        }
         let is_unknown = |call: &Call| {
             call.needed_rules() > LogVersion::FIRST && call.needed_rules() > self.status.borrow().rules
         };

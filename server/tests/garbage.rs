@@ -125,6 +125,7 @@ fn entry() -> Entry {
         registrations: vec![],
         wall_at_most: WallTime(9),
         queues: vec![],
+        actors: vec![],
     }
 }
 

@@ -78,8 +78,8 @@ pub struct AcquirePermitRequest {
     /// `result_ttl`. If you release it without a result, or its lease expires, the next request gets a permit. A permit
     /// with a coalesce_key always has a lease: 60 s by default if it holds no slots.
     ///
-    /// The server tells calls apart only by the resource and this key, so the key must include everything that affects the
-    /// result. Not allowed with `alternatives`, or in AcquirePermits.
+    /// The server tells calls apart only by the resource, the team (`Token.team`) and this key, so the key must include
+    /// everything that affects the result. Not allowed with `alternatives`, or in AcquirePermits.
     #[prost(string, tag = "15")]
     pub coalesce_key: ::prost::alloc::string::String,
 }
@@ -1116,7 +1116,8 @@ pub mod permit_service_client {
         /// Errors:
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
-        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was released, or its lease has expired. Stop using it.
+        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was released, or its lease has expired. Stop using it. You also get
+        ///  this error for a permit of another team (`Token.team`).
         /// * FAILED_PRECONDITION PERMIT_WITHOUT_LEASE: the permit has no lease to renew.
         /// * FAILED_PRECONDITION KEY_DISABLED: an operator has disabled the permit's key. Stop using the permit, and release
         ///  it.
@@ -1154,7 +1155,7 @@ pub mod permit_service_client {
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
         /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was already released, or has expired. A permit without slots expires
-        ///  `Resource.settle_within` after its grant.
+        ///  `Resource.settle_within` after its grant. You also get this error for a permit of another team (`Token.team`).
         pub async fn release_permit(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleasePermitRequest>,
@@ -1250,6 +1251,7 @@ pub mod permit_service_client {
         /// Drops stored results of calls with a `coalesce_key`, for example when a webhook says that a record has changed.
         /// Later requests never get the result of a call that was granted before the invalidation. A call in progress
         /// continues, and the requests that are waiting for it get its result, but the server does not store that result.
+        /// A token drops only the results of its team (`Token.team`), unless it has PERMISSION_ADMINISTRATION.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT.
         pub async fn invalidate_results(
@@ -1382,7 +1384,8 @@ pub mod permit_service_server {
         /// Errors:
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
-        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was released, or its lease has expired. Stop using it.
+        /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was released, or its lease has expired. Stop using it. You also get
+        ///  this error for a permit of another team (`Token.team`).
         /// * FAILED_PRECONDITION PERMIT_WITHOUT_LEASE: the permit has no lease to renew.
         /// * FAILED_PRECONDITION KEY_DISABLED: an operator has disabled the permit's key. Stop using the permit, and release
         ///  it.
@@ -1403,7 +1406,7 @@ pub mod permit_service_server {
         ///
         /// * NOT_FOUND PERMIT_NOT_FOUND: the permit was never granted.
         /// * FAILED_PRECONDITION PERMIT_ENDED: the permit was already released, or has expired. A permit without slots expires
-        ///  `Resource.settle_within` after its grant.
+        ///  `Resource.settle_within` after its grant. You also get this error for a permit of another team (`Token.team`).
         async fn release_permit(
             &self,
             request: tonic::Request<super::ReleasePermitRequest>,
@@ -1448,6 +1451,7 @@ pub mod permit_service_server {
         /// Drops stored results of calls with a `coalesce_key`, for example when a webhook says that a record has changed.
         /// Later requests never get the result of a call that was granted before the invalidation. A call in progress
         /// continues, and the requests that are waiting for it get its result, but the server does not store that result.
+        /// A token drops only the results of its team (`Token.team`), unless it has PERMISSION_ADMINISTRATION.
         ///
         /// Errors: NOT_FOUND RESOURCE_NOT_FOUND; INVALID_ARGUMENT.
         async fn invalidate_results(
@@ -2689,7 +2693,8 @@ pub struct CounterFigures {
     #[prost(message, optional, tag = "8")]
     pub pace: ::core::option::Option<Pace>,
 }
-/// A slot that is held.
+/// A slot that is held. If its permit belongs to another team (`Token.team`) and you lack PERMISSION_ADMINISTRATION,
+/// `permit_id`, `generation`, `subject` and `operation` are empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldSlot {
     /// The limit's name.
@@ -4422,6 +4427,57 @@ pub struct ConsumerHistory {
     #[prost(uint64, repeated, tag = "2")]
     pub cost: ::prost::alloc::vec::Vec<u64>,
 }
+/// Selects a page of the audit log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAuditEventsRequest {
+    /// Only the events of this resource, which may have been deleted. Empty: all.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The maximum number of events: 1 to 1,000, default 100.
+    #[prost(uint32, tag = "2")]
+    pub page_size: u32,
+    /// The `next_page_token` of the previous page. Empty: the newest events.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// A page of the audit log.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAuditEventsResponse {
+    /// The events, newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<AuditEvent>,
+    /// Pass it as `page_token` to get older events. Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// One change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditEvent {
+    /// Counts up from 1.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// When it took effect, by the cluster's wall clock.
+    #[prost(message, optional, tag = "2")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Who ordered it: `token:NAME`, `administrator` (the secret in `access.administrator_token_file`), `anonymous` (no
+    /// token), or `cluster` (the leader decided it).
+    #[prost(string, tag = "3")]
+    pub actor: ::prost::alloc::string::String,
+    /// The IP address that the call came from, which may be a proxy's. Empty if it is not known.
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    /// What was done: `create_resource`, `update_resource`, `delete_resource`, `pause_resource`, `resume_resource`,
+    /// `set_key_state`, `create_token`, `revoke_token`, `add_member`, `move_member`, `remove_member` or `restore_backup`.
+    /// Later versions may add others.
+    #[prost(string, tag = "5")]
+    pub action: ::prost::alloc::string::String,
+    /// The name of the resource or token, or the id of the member. Empty for a restore.
+    #[prost(string, tag = "6")]
+    pub target: ::prost::alloc::string::String,
+    /// More for people to read, such as the key, duration and reason of a pause. The wording may change.
+    #[prost(string, tag = "7")]
+    pub detail: ::prost::alloc::string::String,
+}
 /// The period that the history covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4581,6 +4637,39 @@ pub mod history_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.HistoryService", "GetHistory"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists who changed a resource, a token or a member, and when. Calls that were refused are not recorded.
+        ///
+        /// The cluster keeps 10,000 events. Beyond that, the actor with the most events loses its oldest. You need
+        /// PERMISSION_ADMINISTRATION, or PERMISSION_READING on all resources (`**`). A token without `**` gets only the events
+        /// of its resources.
+        ///
+        /// Errors: FAILED_PRECONDITION NOT_ALL_UPGRADED: nothing is recorded while any node runs a version before 0.3.0.
+        pub async fn list_audit_events(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAuditEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAuditEventsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/tollgate.v1.HistoryService/ListAuditEvents",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("tollgate.v1.HistoryService", "ListAuditEvents"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4607,6 +4696,20 @@ pub mod history_service_server {
             request: tonic::Request<super::GetHistoryRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetHistoryResponse>,
+            tonic::Status,
+        >;
+        /// Lists who changed a resource, a token or a member, and when. Calls that were refused are not recorded.
+        ///
+        /// The cluster keeps 10,000 events. Beyond that, the actor with the most events loses its oldest. You need
+        /// PERMISSION_ADMINISTRATION, or PERMISSION_READING on all resources (`**`). A token without `**` gets only the events
+        /// of its resources.
+        ///
+        /// Errors: FAILED_PRECONDITION NOT_ALL_UPGRADED: nothing is recorded while any node runs a version before 0.3.0.
+        async fn list_audit_events(
+            &self,
+            request: tonic::Request<super::ListAuditEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAuditEventsResponse>,
             tonic::Status,
         >;
     }
@@ -4717,6 +4820,52 @@ pub mod history_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetHistorySvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/tollgate.v1.HistoryService/ListAuditEvents" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAuditEventsSvc<T: HistoryService>(pub Arc<T>);
+                    impl<
+                        T: HistoryService,
+                    > tonic::server::UnaryService<super::ListAuditEventsRequest>
+                    for ListAuditEventsSvc<T> {
+                        type Response = super::ListAuditEventsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListAuditEventsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as HistoryService>::list_audit_events(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAuditEventsSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6204,6 +6353,12 @@ pub struct Token {
     /// calls fail with TOKEN_QUOTA_EXCEEDED (QUEUE_FULL for waiting requests).
     #[prost(uint32, tag = "7")]
     pub share_percent: u32,
+    /// The token's team, named like a token. Default: the token's name. Tokens of the same team have the same permits,
+    /// shared results and request ids, and one share: that of the newest token. Without PERMISSION_ADMINISTRATION, a token
+    /// cannot reach those of another team. A team loses them with its last token, so to rotate a token, create the new one
+    /// in the same team before you revoke the old one.
+    #[prost(string, tag = "8")]
+    pub team: ::prost::alloc::string::String,
 }
 /// Creates a token.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6268,11 +6423,12 @@ pub struct CheckTokenResponse {
 pub enum Permission {
     /// Refused in requests.
     Unspecified = 0,
-    /// Acquire, renew and release permits, and send reports.
+    /// Acquire permits, renew and release those of the token's team, and send reports.
     Permits = 1,
     /// Read definitions and usage, and estimate work. With `**`, also read the cluster's state.
     Reading = 2,
-    /// Read and change definitions. With `**`, also change members and tokens, and export and restore backups.
+    /// Read and change definitions, read their audit events, and act on the permits and results of every team. With `**`,
+    /// also change members and tokens, and export and restore backups.
     Administration = 3,
 }
 impl Permission {

@@ -2,6 +2,7 @@
 //! error, with what to do about them; the exit code says whether the command succeeded, and if not, why.
 
 mod acquire;
+mod audit;
 pub mod backup;
 #[cfg(feature = "tools")]
 mod bench;
@@ -65,6 +66,8 @@ pub enum Command {
     Top(ClientArgs<top::Args>),
     /// Shows the calls and failures of the last hour, day or week, by resource and consumer.
     History(ClientArgs<history::Args>),
+    /// Shows who changed resources, tokens and members, and when.
+    Audit(ClientArgs<audit::Args>),
     /// Shows and changes the members of the cluster.
     Cluster(ClientCommand<cluster::Command>),
     /// Creates, lists and revokes access tokens.
@@ -133,6 +136,9 @@ impl Command {
             }
             Command::History(ClientArgs { what, remote }) => {
                 history::run(&remote.client()?, remote.output, what).await
+            }
+            Command::Audit(ClientArgs { what, remote }) => {
+                audit::run(&remote.client()?, remote.output, what).await
             }
             Command::Cluster(ClientCommand { what, remote }) => {
                 cluster::run(&remote.client()?, remote.output, what).await

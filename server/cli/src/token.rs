@@ -47,15 +47,20 @@ pub struct CreateArgs {
     /// Authenticate with a client certificate for this DNS name instead of a secret.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     certificate: String,
+    /// The token's team. Tokens of one team share their permits and results, and cannot reach those of other teams. To rotate a
+    /// token, create the new one in the same team [default: the token's name].
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    team: String,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Allowed {
-    /// Acquire, renew and release permits, and send reports.
+    /// Acquire permits, renew and release those of the token's team, and send reports.
     Permits,
     /// Read definitions and usage, and estimate work.
     Reading,
-    /// Read and change definitions. With `**`, also change members and tokens, back up and restore.
+    /// Read and change definitions, and act on the permits and results of every team. With `**`, also change members and tokens,
+    /// back up and restore.
     Administration,
 }
 
@@ -72,6 +77,7 @@ impl CreateArgs {
             resources: self.resources,
             consumers: self.consumers,
             certificate: self.certificate,
+            team: self.team,
             share_percent: self.share_percent,
             // Nothing that the command line reads is too long for it.
             valid_for: self.valid_for.and_then(|span| span.try_into().ok()),
@@ -127,10 +133,15 @@ fn list(tokens: &[Token]) -> String {
                     duration::human(Duration::from_secs(left.seconds.unsigned_abs()))
                 }),
                 format!("{} %", token.share_percent),
+                team(token).to_owned(),
             ]
         })
         .collect();
-    table(["NAME", "ALLOWS", "RESOURCES", "CONSUMERS", "CERTIFICATE", "ENDS IN", "SHARE"], &rows)
+    table(["NAME", "ALLOWS", "RESOURCES", "CONSUMERS", "CERTIFICATE", "ENDS IN", "SHARE", "TEAM"], &rows)
+}
+
+fn team(token: &Token) -> &str {
+    if token.team.is_empty() { &token.name } else { &token.team }
 }
 
 fn permissions(token: &Token) -> Vec<String> {
@@ -149,5 +160,6 @@ fn to_json(token: &Token) -> Value {
         "certificate": token.certificate,
         "ends_in_seconds": wire_seconds(token.valid_for),
         "share_percent": token.share_percent,
+        "team": team(token),
     })
 }

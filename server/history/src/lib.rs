@@ -6,7 +6,10 @@
 //! Its memory is bounded: the busiest resources and consumers have their own figures, and all others are summed ([`busiest`]).
 //!
 //! Requests wait only on the leader, so the leader writes the lengths of its queues to the log ([`QueueLength`], decision 25).
+//!
+//! The [`audit`] log is replicated in the same way.
 
+pub mod audit;
 mod busiest;
 mod series;
 mod view;

@@ -50,7 +50,8 @@ pub mod seeded_bugs;
 pub mod state;
 
 pub use apply::{
-    BlockingKey, Freed, Grouping, Limiter, Line, Obstacle, Passage, ResourceFigures, ResourcesCopy, Spelling,
+    BlockingKey, Freed, Grouping, Holder, Limiter, Line, Obstacle, Passage, ResourceFigures, ResourcesCopy,
+    Spelling,
 };
 pub use log_version::LogVersion;
 pub use model::*;

@@ -83,6 +83,12 @@ impl LogVersion {
     /// A cluster without resources can restore a backup.
     pub const BACKUPS_ARE_RESTORED: LogVersion = LogVersion(3);
 
+    /// Permits and shared results belong to the team of the token that requested them.
+    pub const TEAMS: LogVersion = LogVersion(3);
+
+    /// The replicated state includes the audit log, and entries name who ordered a change.
+    pub const AUDIT: LogVersion = LogVersion(3);
+
     pub(crate) fn are_first(&self) -> bool {
         *self == LogVersion::FIRST
     }

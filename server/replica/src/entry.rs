@@ -3,7 +3,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
-use tollgate_history::QueueLength;
+use tollgate_history::{QueueLength, audit::Actor};
 use tollgate_limiter::{Command, LogVersion, Stamp, WallTime};
 
 use super::members::{Incarnation, Member, NodeId};
@@ -56,6 +56,9 @@ pub struct Entry {
     /// The longest queues, told now and then for the history. Known since [`LogVersion::HISTORY`].
     #[cbor(n(6), default, skip_if = "Vec::is_empty")]
     pub queues: Vec<QueueLength>,
+    /// Who ordered the commands that the audit log records, by their positions. Known since [`LogVersion::AUDIT`].
+    #[cbor(n(7), default, skip_if = "Vec::is_empty")]
+    pub actors: Vec<(u32, Actor)>,
 }
 
 impl Entry {
@@ -111,6 +114,7 @@ pub struct EntryBuilder {
     /// Where the last command begins.
     last: usize,
     queues: Vec<QueueLength>,
+    actors: Vec<(u32, Actor)>,
 }
 
 /// Room for one encoded command; most take less.
@@ -120,7 +124,13 @@ impl EntryBuilder {
     /// With room for so many commands.
     pub fn with_room(commands: usize) -> EntryBuilder {
         let encoded = Vec::with_capacity(commands * COMMAND_BYTES);
-        EntryBuilder { commands: Vec::with_capacity(commands), encoded, last: 0, queues: Vec::new() }
+        EntryBuilder {
+            commands: Vec::with_capacity(commands),
+            encoded,
+            last: 0,
+            queues: Vec::new(),
+            actors: Vec::new(),
+        }
     }
 
     /// Adds a command.
@@ -132,6 +142,12 @@ impl EntryBuilder {
         }
         self.last = begin;
         self.commands.push(command);
+    }
+
+    /// Names who ordered the next command.
+    pub fn attribute_next(&mut self, actor: Actor) {
+        // An entry has fewer commands.
+        self.actors.push((self.commands.len() as u32, actor));
     }
 
     /// The commands so far.
@@ -157,8 +173,9 @@ impl EntryBuilder {
         registrations: Vec<Registration>,
         wall_at_most: WallTime,
     ) -> (Entry, Vec<u8>) {
-        let EntryBuilder { commands, encoded, queues, .. } = self;
-        let entry = Entry { rules, group_id: GROUP, stamp, commands, registrations, wall_at_most, queues };
+        let EntryBuilder { commands, encoded, queues, actors, .. } = self;
+        let entry =
+            Entry { rules, group_id: GROUP, stamp, commands, registrations, wall_at_most, queues, actors };
         let bytes = write(&entry, &encoded).expect(INTO_MEMORY);
         (entry, bytes)
     }
@@ -172,13 +189,20 @@ fn is_shared(one: &Command, other: &Command) -> bool {
 /// Encodes as the derived encoding of [`Entry`] does; a test checks that they agree.
 fn write(entry: &Entry, commands: &[u8]) -> Result<Vec<u8>, minicbor::encode::Error<Infallible>> {
     let mut e = Encoder::new(Vec::with_capacity(commands.len() + 64));
-    let has_queues = !entry.queues.is_empty();
-    e.array(6 + u64::from(has_queues))?.encode(entry.rules)?.u64(entry.group_id)?.encode(entry.stamp)?;
+    let has_actors = !entry.actors.is_empty();
+    let has_queues = has_actors || !entry.queues.is_empty();
+    e.array(6 + u64::from(has_queues) + u64::from(has_actors))?
+        .encode(entry.rules)?
+        .u64(entry.group_id)?
+        .encode(entry.stamp)?;
     e.array(entry.commands.len() as u64)?;
     e.writer_mut().extend_from_slice(commands);
     e.encode(&entry.registrations)?.encode(entry.wall_at_most)?;
     if has_queues {
         e.encode(&entry.queues)?;
+    }
+    if has_actors {
+        e.encode(&entry.actors)?;
     }
     Ok(e.into_writer())
 }
@@ -217,6 +241,7 @@ pub enum Change {
 #[cfg(test)]
 mod tests {
 
+    use tollgate_history::audit::Identity;
     use tollgate_limiter::{Acquire, ClusterTime, Label, PermitId, Renew, ResourceName};
 
     use super::*;
@@ -228,15 +253,25 @@ mod tests {
         let registrations = vec![Registration { id: 3, incarnation: u64::MAX, rules: None }];
         let stamp = Stamp { cluster: ClusterTime(7), wall: WallTime(-9) };
         let (rules, wall_at_most) = (LogVersion::FIRST, WallTime(5));
-        for queues in [vec![], vec![QueueLength { resource: ResourceName::new("acme").unwrap(), waiting: 3 }]]
-        {
+        let queue = QueueLength { resource: ResourceName::new("acme").unwrap(), waiting: 3 };
+        let actor = (0, Actor::from(Identity::Administrator));
+        for (queues, actors) in [(vec![], vec![]), (vec![queue], vec![]), (vec![], vec![actor])] {
             let mut builder = EntryBuilder::with_room(1);
+            actors.iter().for_each(|(_, actor)| builder.attribute_next(actor.clone()));
             commands.iter().cloned().for_each(|command| builder.push(command));
             builder.record_queue_lengths(queues.clone());
             let (finished, bytes) = builder.finish(rules, stamp, registrations.clone(), wall_at_most);
             let (commands, registrations) = (commands.clone(), registrations.clone());
-            let entry =
-                Entry { rules, group_id: GROUP, stamp, commands, registrations, wall_at_most, queues };
+            let entry = Entry {
+                rules,
+                group_id: GROUP,
+                stamp,
+                commands,
+                registrations,
+                wall_at_most,
+                queues,
+                actors,
+            };
             assert_eq!(finished, entry);
             assert_eq!(bytes, minicbor::to_vec(&entry).unwrap());
             assert_eq!(Entry::decode(&bytes, rules), Ok(entry));

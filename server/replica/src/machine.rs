@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use raft::eraftpb::ConfState;
-use tollgate_history::History;
-use tollgate_limiter::{CommandResult, Limiter, LogVersion, WallTime};
+use tollgate_history::{
+    History,
+    audit::{Action, Actor, Audit},
+};
+use tollgate_limiter::{CommandOutcome, CommandResult, Limiter, LogVersion, WallTime};
 
 use super::{
     entry::{Change, Entry, Registration, check_rules, encode, rules_of},
@@ -24,6 +27,7 @@ pub const FOUNDING_TERM: u64 = 1;
 pub struct Machine {
     limiter: Limiter,
     history: History,
+    audit: Audit,
     members: Arc<Members>,
     members_digest: u64,
     configuration: Configuration,
@@ -68,6 +72,8 @@ pub struct Image<L> {
     /// Nothing is written before there is one, and under the first rules there is none.
     #[cbor(n(7), default, skip_if = "History::is_empty")]
     history: History,
+    #[cbor(n(8), default, skip_if = "Audit::is_empty")]
+    audit: Audit,
 }
 
 /// How a registration ended.
@@ -103,7 +109,19 @@ impl Machine {
         (self.index, self.term) = (index, term);
         self.wall_at_most = entry.wall_at_most;
         self.limiter.follow_rules(entry.rules);
+        let first = answers.len();
         self.limiter.apply(entry.stamp, &entry.commands, answers);
+        for (position, actor) in &entry.actors {
+            let position = *position as usize;
+            // A restore takes effect with its last piece.
+            let answer = answers.get(first + position);
+            let has_succeeded =
+                matches!(answer, Some(Ok(outcome)) if *outcome != CommandOutcome::Restoring(None));
+            if let Some(action) = entry.commands.get(position).filter(|_| has_succeeded).and_then(Action::of)
+            {
+                self.audit.record(self.limiter.now().wall, actor.clone(), action);
+            }
+        }
         if entry.rules >= LogVersion::HISTORY {
             let now = self.limiter.now().cluster;
             self.history.record_calls(now, self.limiter.call_changes());
@@ -133,6 +151,25 @@ impl Machine {
             members.removed.insert(id);
         }
         self.set_members(members);
+    }
+
+    /// Records a change of the members in the audit log, before it is applied.
+    pub fn audit_change(&mut self, change: &Change, at: WallTime, actor: Actor) {
+        let action = match change {
+            Change::Add(member) if self.has_node(member.id) => {
+                Action::MoveMember(member.id, member.peer_address.clone())
+            }
+            Change::Add(member) => Action::AddMember(member.id, member.peer_address.clone()),
+            Change::Remove(id) => Action::RemoveMember(*id),
+            Change::Replace { old, new } => Action::ReplaceMember(*old, *new),
+            Change::Promote(_) => return,
+        };
+        self.audit.record(at, actor, action);
+    }
+
+    /// Who changed what.
+    pub fn audit(&self) -> &Audit {
+        &self.audit
     }
 
     /// The limiter.
@@ -219,6 +256,7 @@ impl Machine {
             limiter: Pieces::filled(|sink| self.limiter.encode_into(sink), pause),
             wall_at_most: self.wall_at_most,
             history: self.history.clone(),
+            audit: self.audit.clone(),
         }
     }
 
@@ -231,10 +269,18 @@ impl Machine {
     pub fn decode(bytes: &[u8]) -> Result<Machine, String> {
         check_rules(rules_of(bytes)?, LogVersion::LATEST)?;
         let image: Image<ByteVec> = minicbor::decode(bytes).map_err(|e| e.to_string())?;
-        let Image { index, term, configuration, members, limiter, wall_at_most, history, .. } = image;
+        let Image { index, term, configuration, members, limiter, wall_at_most, history, audit, .. } = image;
         let limiter = Limiter::decode(&limiter).map_err(|e| e.to_string())?;
-        let mut machine =
-            Machine { limiter, history, configuration, wall_at_most, index, term, ..Machine::default() };
+        let mut machine = Machine {
+            limiter,
+            history,
+            audit,
+            configuration,
+            wall_at_most,
+            index,
+            term,
+            ..Machine::default()
+        };
         machine.set_members(members);
         Ok(machine)
     }

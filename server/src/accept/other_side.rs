@@ -44,6 +44,11 @@ impl OtherSide {
         }
     }
 
+    /// Whether the connection has TLS.
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self.opening.get(), Some(Opening::Certificate(_) | Opening::Encrypted))
+    }
+
     /// Whether the client sends plain text to a port that requires TLS. Such a client must not be served.
     pub fn lacks_tls(&self) -> bool {
         matches!(self.opening.get(), Some(Opening::LacksTls))

@@ -7,6 +7,7 @@
 //! Every node has all tokens. One that was created a moment ago may not have arrived yet, so an unknown one is looked for again once
 //! this node has caught up ([`catch_up`]). However many unknown ones come, they share the way to the leader.
 
+pub mod actor;
 mod catch_up;
 pub mod openness;
 pub mod secret;
@@ -55,8 +56,10 @@ impl AccessRules {
 /// The identity behind a request.
 #[derive(Clone, Debug)]
 pub enum Principal {
-    /// Somebody who may do everything: the configured administrator, or anybody where no token is required.
-    Unrestricted,
+    /// Anybody, where no token is required. They may do everything.
+    Anonymous,
+    /// The configured administrator, who may do everything.
+    Administrator,
     /// The bearer of a token.
     Bearer(Arc<Bearer>),
 }
@@ -64,7 +67,7 @@ pub enum Principal {
 impl Principal {
     fn has_ended(&self) -> bool {
         match self {
-            Principal::Unrestricted => false,
+            Principal::Anonymous | Principal::Administrator => false,
             Principal::Bearer(bearer) => {
                 bearer.token.ends_at.is_some() && bearer.token.has_ended(clock::wall())
             }
@@ -74,7 +77,7 @@ impl Principal {
     /// Whether they may read whatever there is.
     pub fn reads_everything(&self) -> bool {
         match self {
-            Principal::Unrestricted => true,
+            Principal::Anonymous | Principal::Administrator => true,
             Principal::Bearer(bearer) => bearer.reads_everything(),
         }
     }
@@ -109,7 +112,7 @@ impl Access {
     /// Identifies the sender of a request with these headers on this connection; `None` if the sender is not known yet.
     pub fn recognize(&self, headers: &HeaderMap, other_side: Option<&OtherSide>) -> Option<Principal> {
         if self.knows_nobody() {
-            return Some(Principal::Unrestricted);
+            return Some(Principal::Anonymous);
         }
         // What is answered without the leader, such as metrics, must know by itself that a token has ended.
         self.find(headers, other_side).filter(|caller| !caller.has_ended())
@@ -125,7 +128,7 @@ impl Access {
         {
             return Some(bearer);
         }
-        (!self.rules.required).then_some(Principal::Unrestricted)
+        (!self.rules.required).then_some(Principal::Anonymous)
     }
 
     /// As [`recognize`](Access::recognize), and for who is not known once this node knows all tokens that there are.

@@ -36,7 +36,7 @@ impl TokenIndex {
     pub fn new(tokens: Tokens) -> TokenIndex {
         let mut known = TokenIndex { tokens: tokens.clone(), ..TokenIndex::default() };
         for (id, token) in tokens.iter() {
-            let bearer = Arc::new(Bearer { id, token: token.clone() });
+            let bearer = Arc::new(Bearer { id, team: tokens.team(id), token: token.clone() });
             match &token.proof {
                 Credential::Secret(SecretHash(hash)) => known.by_hash.insert(*hash, bearer),
                 Credential::Certificate(name) => known.by_certificate.insert(name.to_string(), bearer),
@@ -66,7 +66,7 @@ impl TokenIndex {
         let SecretHash(hash) = secret::hash(shown.trim());
         let is_administrator = administrator.is_some_and(|SecretHash(known)| bool::from(known.ct_eq(&hash)));
         let caller = match is_administrator {
-            true => Principal::Unrestricted,
+            true => Principal::Administrator,
             false => {
                 let bearer = self.by_hash.get(&hash)?;
                 let Credential::Secret(SecretHash(known)) = &bearer.token.proof else { return None };

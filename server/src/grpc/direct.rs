@@ -26,7 +26,7 @@ use tracing::{Instrument, info_span};
 use super::{MESSAGE_BYTES_MAX, permit::Permits};
 use crate::{
     accept::OtherSide,
-    access::{Access, Principal},
+    access::{Access, Principal, actor},
     bearer,
     status::Failure,
     traces::TraceContext,
@@ -37,6 +37,9 @@ const PATH: &str = "/tollgate.v1.PermitService/AcquirePermit";
 
 /// The prefix of each gRPC message: one byte says whether it is compressed, and four hold its length.
 pub const PREFIX_BYTES: usize = 5;
+
+/// The audit log records none of these methods.
+const PERMITS: &str = "/tollgate.v1.PermitService/";
 
 /// Probes need no token.
 const HEALTH: &str = "/grpc.health.v1.Health/";
@@ -57,8 +60,10 @@ impl Services {
 
     /// Serves a request in the name of who sends it.
     fn serve_for(&mut self, caller: Principal, request: Request<Body>) -> Served {
-        match caller {
-            Principal::Unrestricted => self.serve(request),
+        let may_be_audited = !request.uri().path().starts_with(PERMITS);
+        let actor = may_be_audited.then(|| actor::of(&caller, OtherSide::of(request.extensions())));
+        let served: Served = match caller {
+            Principal::Anonymous | Principal::Administrator => self.serve(request),
             Principal::Bearer(bearer)
                 if OtherSide::of(request.extensions())
                     .is_some_and(|other_side| !other_side.admits(bearer.id)) =>
@@ -69,6 +74,10 @@ impl Services {
                 Box::pin(bearer::serve_at_once(bearer, self.serve(request)))
             }
             Principal::Bearer(bearer) => Box::pin(bearer::serve(bearer, self.serve(request))),
+        };
+        match actor {
+            Some(actor) => Box::pin(actor::serve(actor, served)),
+            None => served,
         }
     }
 

@@ -1,4 +1,4 @@
-//! `HistoryService`: what the fleet did to its vendors.
+//! `HistoryService`: what the fleet did to its vendors, and who changed what.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     answer::{answer, timeout},
-    convert::history,
+    convert::{audit, history},
 };
 use crate::{node::Node, status::Failure};
 
@@ -27,6 +27,15 @@ impl HistoryService for History {
         let result = self.get(request.get_ref(), timeout).await;
         answer(&self.node, "GetHistory", result)
     }
+
+    async fn list_audit_events(
+        &self,
+        request: Request<v1::ListAuditEventsRequest>,
+    ) -> Result<Response<v1::ListAuditEventsResponse>, Status> {
+        let timeout = timeout(request.metadata());
+        let result = self.audit(request.get_ref(), timeout).await;
+        answer(&self.node, "ListAuditEvents", result)
+    }
 }
 
 impl History {
@@ -43,6 +52,17 @@ impl History {
         let query = history::query(request)?;
         match self.node.router.call(Call::Query(query), timeout).await? {
             Reply::History(view) => Ok(history::response(*view)),
+            other => Err(Failure::mismatch(&other)),
+        }
+    }
+
+    async fn audit(
+        &self,
+        request: &v1::ListAuditEventsRequest,
+        timeout: Duration,
+    ) -> Result<v1::ListAuditEventsResponse, Failure> {
+        match self.node.router.call(Call::Query(audit::query(request)?), timeout).await? {
+            Reply::Audit(page) => Ok(audit::response(page)),
             other => Err(Failure::mismatch(&other)),
         }
     }

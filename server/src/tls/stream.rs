@@ -24,6 +24,8 @@ const HANDSHAKE: u8 = 0x16;
 pub enum Opening {
     /// A certificate with these DNS names, which is valid.
     Certificate(Vec<String>),
+    /// TLS without a certificate.
+    Encrypted,
     /// Plain text, where TLS is required. No request may be served, but be refused with the reason.
     LacksTls,
 }
@@ -86,9 +88,8 @@ impl MaybeTls {
                     Ok(stream) => {
                         let certificate =
                             stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-                        if let Some(certificate) = certificate {
-                            let _ = self.opening.set(Opening::Certificate(dns_names(certificate)));
-                        }
+                        let names = certificate.map(dns_names);
+                        let _ = self.opening.set(names.map_or(Opening::Encrypted, Opening::Certificate));
                         State::Encrypted(Box::new(stream))
                     }
                     Err(error) => {

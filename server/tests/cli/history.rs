@@ -19,7 +19,7 @@ slots = 9
 "#;
 
 /// What the route says that the dashboard reads.
-fn route(cluster: &Cluster, path: &str) -> Value {
+pub fn route(cluster: &Cluster, path: &str) -> Value {
     let address = cluster.nodes().split(',').next().unwrap().to_owned();
     let mut connection = TcpStream::connect(&address).unwrap();
     write!(connection, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -125,9 +126,24 @@ pub async fn create(administrator: &Client, token: Token) -> String {
 
 /// What a port answers to a plain request, with a token or without.
 pub async fn get(address: &str, path: &str, token: Option<&str>) -> String {
+    send(address, &format!("GET {path}"), token, "").await
+}
+
+/// The JSON with which a route such as `POST /v1/permits` answers a token.
+pub async fn json(address: &str, route: &str, token: &str, body: &str) -> Value {
+    let answer = send(address, route, Some(token), body).await;
+    serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+async fn send(address: &str, route: &str, token: Option<&str>, body: &str) -> String {
     let mut connection = TcpStream::connect(address).await.unwrap();
     let token = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
-    let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{token}\r\n");
+    let content = match body.len() {
+        0 => String::new(),
+        length => format!("content-type: application/json\r\ncontent-length: {length}\r\n"),
+    };
+    let request =
+        format!("{route} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{token}{content}\r\n{body}");
     connection.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     connection.read_to_end(&mut answer).await.unwrap();

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod audit;
 mod backup;
 mod cluster;
 mod commands;
@@ -9,5 +10,6 @@ mod nodes;
 #[path = "../support/ports.rs"]
 mod ports;
 mod quotas;
+mod teams;
 mod tls;
 mod tokens;

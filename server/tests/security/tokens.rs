@@ -9,10 +9,10 @@ use tollgate_client::{
 use tollgate_server::config::Settings;
 use tonic::Code;
 
-use crate::cluster::{ADMINISTRATOR, Cluster, create, get};
+use crate::cluster::{ADMINISTRATOR, Cluster, create, get, json};
 
 /// Three nodes that require a token, with a resource of each of two tenants.
-async fn cluster() -> (Cluster, Client) {
+pub async fn cluster() -> (Cluster, Client) {
     let settings = |_: &_, _| Settings { require_tokens: Some(true), ..Settings::default() };
     let cluster = Cluster::start(3, settings).await;
     let administrator = cluster.administrator().await;
@@ -255,6 +255,10 @@ async fn strangers_are_told_nothing() {
     let brief = create(&administrator, brief).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(get(&watched, "/metrics", Some(&brief)).await.starts_with("HTTP/1.1 401"), "it has ended");
+    let described = json(clients, "GET /openapi.json", &worker, "").await;
+    assert_eq!(described["servers"][0]["url"], "http://localhost");
+    assert_eq!(described["security"].to_string(), r#"[{"token":[]}]"#);
+    assert_eq!(described["components"]["securitySchemes"]["token"]["scheme"], "bearer");
     let listed = get(clients, "/v1/resources", Some(&worker)).await;
     assert!(listed.contains("acme/crm") && !listed.contains("zeta/crm"), "{listed}");
 }

@@ -210,6 +210,7 @@ pub fn create_token(bearer: &Bearer) -> Command {
         consumers: vec![],
         ends_at: None,
         share_percent: Token::SHARE_PERCENT_DEFAULT,
+        team: None,
     }))
 }
 

@@ -210,6 +210,17 @@ impl<'a> Resources<'a> {
     pub async fn history(&self, request: v1::GetHistoryRequest) -> Result<v1::GetHistoryResponse, Error> {
         call!(self.client, Reading, HistoryServiceClient.get_history(request))
     }
+
+    /// A page of the audit log: who changed a resource, a token or a member, and when.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] while some nodes are of a version before 0.3.0, which keeps none.
+    pub async fn audit(
+        &self,
+        request: v1::ListAuditEventsRequest,
+    ) -> Result<v1::ListAuditEventsResponse, Error> {
+        call!(self.client, Reading, HistoryServiceClient.list_audit_events(request))
+    }
 }
 
 /// Creates, lists and revokes tokens.

@@ -49,6 +49,12 @@ impl TokenDefinition {
         self
     }
 
+    /// Shares permits, results and request ids with the other tokens of this team. Default: the token's name.
+    pub fn team(mut self, name: impl Into<String>) -> TokenDefinition {
+        self.0.team = name.into();
+        self
+    }
+
     /// For so long from now on. Default: until it is revoked.
     pub fn valid_for(mut self, duration: Duration) -> TokenDefinition {
         self.0.valid_for = Some(to_wire(duration));

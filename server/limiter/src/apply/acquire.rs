@@ -114,8 +114,8 @@ impl Limiter {
                 false => Err(CommandError::RequestIdReused),
             };
         }
-        if let Some(key) = &acquire.coalesce_key
-            && let Some(decision) = self.coalesce(acquire, key, now)?
+        if let Some(key) = self.call_key(acquire)
+            && let Some(decision) = self.coalesce(acquire, &key, now)?
         {
             return Ok(decision);
         }

@@ -1,6 +1,6 @@
 //! One call for many that want the same.
 //!
-//! Of the requests with the same coalesce key at the same resource, one gets the permit; while it holds it,
+//! Of a team's requests with the same coalesce key at the same resource, one gets the permit; while it holds it,
 //! the others are denied, and wait as others do. When the permit is released with a result, they get the
 //! result instead of a permit. When it is released without one, or its lease and grace are over, the next
 //! request gets a permit.
@@ -14,7 +14,7 @@ use crate::{
     model::{
         Acquire, CallOutcome, CallResult, CoalesceKey, CommandError, CommandOutcome, CommandResult, Denial,
         DenialReason, InvalidateResults, Nanos, PermitId, Release, ResourceName, SharedResult, Stamp,
-        Violation,
+        TokenId, Violation,
     },
     state::{Kept, MAX_CALLS, MAX_RESULT_BYTES, Permit, ResourceState, ResultEnds},
 };
@@ -60,10 +60,17 @@ impl Limiter {
 
     pub(super) fn invalidate_results(&mut self, order: &InvalidateResults) -> CommandResult {
         let state = self.resources.get_mut(&order.resource).ok_or(CommandError::ResourceNotFound)?;
-        let results = state.coalesced.results().filter(|(key, _)| order.keys.contain(key));
+        let concerns = |key: &CoalesceKey, team: Option<TokenId>| {
+            order.keys.contain(key) && (order.team.is_none() || order.team == team)
+        };
+        let results = state.coalesced.results().filter(|(key, kept)| concerns(key, kept.token));
         let results: Vec<_> = results.map(|(key, kept)| (key.clone(), kept.until)).collect();
         if !state.coalesced.is_empty() {
-            state.coalesced.outdate(&order.keys);
+            // A call from before teams may be that of any team.
+            let is_old = |permit| Some(permit) <= self.last_before_teams;
+            state
+                .coalesced
+                .outdate(|key, permit| concerns(key, if is_old(permit) { order.team } else { key.team() }));
         }
         let mut invalidated = 0;
         for (key, until) in results {

@@ -42,8 +42,9 @@ impl Limiter {
         let demands = &mut plan.demands;
         self.admit_counters(acquire, demands)?;
         let share_of_leases = self.share(acquire.token, MAX_LEASED_IN_ALL as u64);
+        let coalesce_key = self.call_key(acquire);
         let state = self.resources.at_mut(plan.place);
-        let is_coalesced = acquire.coalesce_key.is_some();
+        let is_coalesced = coalesce_key.is_some();
         let leased = is_coalesced || demands.iter().any(|demand| is_slot(&state.definition, demand));
         if leased && self.permits.leased() >= MAX_LEASED_IN_ALL {
             return Err(CommandError::TooManyLeases { max: MAX_LEASED_IN_ALL as u64 });
@@ -112,7 +113,7 @@ impl Limiter {
                 debits,
                 holds,
                 request_id: acquire.request_id.clone(),
-                coalesce_key: acquire.coalesce_key.clone(),
+                coalesce_key,
                 reported: false,
                 token: acquire.token,
             };

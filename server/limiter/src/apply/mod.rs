@@ -42,6 +42,7 @@ mod request;
 mod resources;
 mod restore;
 mod spelling;
+mod teams;
 mod tokens;
 mod usage;
 mod vendor_block;
@@ -62,6 +63,7 @@ pub use self::{
     obstacle::Obstacle,
     queue_view::{BlockingKey, Freed, Grouping, Line, Passage},
     spelling::Spelling,
+    teams::Holder,
 };
 use crate::{
     log_version::LogVersion,
@@ -115,6 +117,9 @@ pub struct Limiter {
     /// Nothing is written before there was one.
     #[cbor(n(11), default, skip_if = "Tokens::never_were")]
     tokens: Tokens,
+    /// The last permit that was granted before [`LogVersion::TEAMS`], if there was one.
+    #[n(12)]
+    last_before_teams: Option<PermitId>,
     #[cbor(skip)]
     last_entry: LastEntry,
 }
@@ -158,6 +163,9 @@ impl Limiter {
 
     /// From here on, commands are applied by these rules. They never fall.
     pub fn follow_rules(&mut self, rules: LogVersion) {
+        if self.rules < LogVersion::TEAMS && rules >= LogVersion::TEAMS && self.permits_granted > 0 {
+            self.last_before_teams = Some(PermitId(self.permits_granted));
+        }
         self.rules = self.rules.max(rules);
     }
 
@@ -350,7 +358,7 @@ impl Limiter {
     }
 
     /// Whether a permit of that id was ever granted.
-    fn was_granted(&self, permit: PermitId) -> bool {
+    pub fn was_granted(&self, permit: PermitId) -> bool {
         (1..=self.permits_granted).contains(&permit.0)
     }
 }

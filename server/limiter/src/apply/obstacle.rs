@@ -75,7 +75,7 @@ impl Limiter {
 
     fn obstacle_of(&self, denial: &Denial, acquire: &Acquire) -> Obstacle {
         if denial.reason == DenialReason::CallUnderWay
-            && let Some(key) = acquire.coalesce_key.clone()
+            && let Some(key) = self.call_key(acquire)
         {
             return Obstacle { line: Line::Call { key }, frees_in: denial.retry_after };
         }

@@ -169,7 +169,7 @@ impl Limiter {
             let applies = operations::applies(&limit.operations, &acquire.operation);
             (counts && applies && !limit.shadow).then_some((position, value))
         });
-        let coalesce_key = acquire.coalesce_key.clone();
+        let coalesce_key = self.call_key(&acquire);
         let refused = self.resources.get(&acquire.resource).map(|state| state.refused.shapes());
         let call = CallLabels::of(&acquire, &acquire.key).scope();
         let refused = refused.iter().flat_map(|shapes| shapes.iter()).map(|shape| call.in_shape(shape));
@@ -204,7 +204,8 @@ impl Limiter {
         resources.insert(Shared::new(state.without_permits()));
         let (now, permits_granted) = (self.now, self.permits_granted);
         let counter_bytes = self.counter_bytes.without_tokens();
-        Some(Limiter { now, permits_granted, resources, counter_bytes, ..Limiter::new(self.rules) })
+        let empty = Limiter { last_before_teams: self.last_before_teams, ..Limiter::new(self.rules) };
+        Some(Limiter { now, permits_granted, resources, counter_bytes, ..empty })
     }
 
     /// Whether a permit was already granted under the request's id: the request is then answered by a replay,

@@ -81,7 +81,8 @@ impl Limiter {
             && !permit.key.is_empty()
             && !crate::seeded_bug!("released-keys-are-forgotten")
         {
-            state.released.remember(release.permit, &permit);
+            let team = permit.token.filter(|_| self.rules >= LogVersion::TEAMS);
+            state.released.remember(release.permit, &permit, team);
         }
         self.note_circuit_changes(circuit_change);
         match (&permit.request_id, release.outcome) {

@@ -4,7 +4,7 @@ use super::{Limiter, request};
 use crate::{
     model::{
         COALESCED_LEASE_DEFAULT, CommandError, CommandOutcome, CommandResult, KeyState, LEASE_MAX, LEASE_MIN,
-        Label, Nanos, PermitId, Renew, ResourceName, Violation,
+        Nanos, PermitId, Renew, Violation,
     },
     state::{Permit, ResourceState},
 };
@@ -46,11 +46,6 @@ impl Limiter {
         }
         self.permits.extend(renew.permit, ends_at);
         Ok(CommandOutcome::Renewed(ends_at.since(now)))
-    }
-
-    /// The resource of a permit that is remembered, and the consumer that requested it.
-    pub fn granted_for(&self, permit: PermitId) -> Option<(&ResourceName, &Label)> {
-        self.permits.get(permit).map(|permit| (&permit.resource, &permit.consumer))
     }
 
     /// The permit, if it was ever granted and has not ended.

@@ -50,6 +50,17 @@ impl Limiter {
         self.resources.get(name).is_some()
     }
 
+    /// Whether a report says enough although its permit is not remembered.
+    pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
+        let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
+        match has_keys && report.key.is_empty() {
+            true => {
+                Err(CommandError::Invalid(Violation::new("key", "is required: the permit is not remembered")))
+            }
+            false => Ok(()),
+        }
+    }
+
     pub(super) fn report(&mut self, report: &Report) -> CommandResult {
         check(&report.answer).map_err(CommandError::Invalid)?;
         let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
@@ -67,14 +78,8 @@ impl Limiter {
             let problem = "is the id of a permit of another resource";
             return Err(CommandError::Invalid(Violation::new("permit_id", problem)));
         }
-        if report.permit.is_some()
-            && permit.is_none()
-            && released.is_none()
-            && report.key.is_empty()
-            && !state.definition.keys.is_empty()
-        {
-            let problem = "is required: the permit is not remembered";
-            return Err(CommandError::Invalid(Violation::new("key", problem)));
+        if report.permit.is_some() && permit.is_none() && released.is_none() {
+            self.check_without_permit(report)?;
         }
         let Report { operation, consumer, subject, .. } = report;
         let key = match (permit, &released) {

@@ -9,9 +9,9 @@ impl Limiter {
         &self.tokens
     }
 
-    /// How much the bearer of a token may take of something of which there is so much. Without a token, nothing is kept for others.
-    pub(super) fn share(&self, token: Option<TokenId>, all: u64) -> u64 {
-        token.and_then(|token| self.tokens.get(token)).map_or(all, |token| token.share_of(all))
+    /// How much a team may take of something of which there is so much. Without a token, nothing is kept for others.
+    pub(super) fn share(&self, team: Option<TokenId>, all: u64) -> u64 {
+        team.and_then(|team| self.tokens.newest_of(team)).map_or(all, |token| token.share_of(all))
     }
 
     /// A token that has ended makes room for another, and for its name.
@@ -55,6 +55,7 @@ mod tests {
             consumers: vec![],
             ends_at: ends_at.map(WallTime),
             share_percent: Token::SHARE_PERCENT_DEFAULT,
+            team: None,
         }
     }
 

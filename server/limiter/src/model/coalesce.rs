@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
-use super::{CoalesceKey, CoalesceKeyPrefix, Nanos, ResourceName};
+use super::{CoalesceKey, CoalesceKeyPrefix, Nanos, ResourceName, TokenId};
 
 /// The lease of a permit with a coalesce key if its request states none and it holds no slot. The public API states it.
 pub const COALESCED_LEASE_DEFAULT: Nanos = Nanos::from_secs(60);
@@ -101,6 +101,9 @@ pub struct InvalidateResults {
     /// Under which keys.
     #[n(1)]
     pub keys: CoalesceKeys,
+    /// Only those of this team; absent: those of everybody.
+    #[n(2)]
+    pub team: Option<TokenId>,
 }
 
 /// Some keys of a resource.
@@ -115,10 +118,10 @@ pub enum CoalesceKeys {
 }
 
 impl CoalesceKeys {
-    /// Whether the key is one of them.
+    /// Whether the key is one of them, whoever gave it.
     pub fn contain(&self, key: &CoalesceKey) -> bool {
         match self {
-            CoalesceKeys::One(one) => one == key,
+            CoalesceKeys::One(one) => one.as_str() == key.as_str(),
             CoalesceKeys::With(prefix) => key.as_str().starts_with(prefix.as_str()),
         }
     }

@@ -25,7 +25,7 @@ pub enum Command {
     /// End a permit.
     #[n(2)]
     Release(#[n(0)] Release),
-    /// Add a resource. It counts for the share of this token, if any.
+    /// Add a resource. It counts for the share of this team, if any.
     #[n(3)]
     CreateResource(#[n(0)] Box<Resource>, #[n(1)] Option<TokenId>),
     /// Replace a resource's definition.
@@ -82,6 +82,7 @@ impl Command {
         let resource = match self {
             Command::CreateResource(resource, _) => resource,
             Command::UpdateResource(update) => &update.resource,
+            Command::CreateToken(token) if token.team.is_some() => return LogVersion::TEAMS,
             Command::CreateToken(_) | Command::RevokeToken(_) => return LogVersion::TOKENS,
             Command::Restore(_) => return LogVersion::BACKUPS_ARE_RESTORED,
             _ => return LogVersion::FIRST,
@@ -169,7 +170,7 @@ pub struct Acquire {
     /// together with alternatives.
     #[n(11)]
     pub coalesce_key: Option<CoalesceKey>,
-    /// The token of who requests it: what the permit takes counts for its share.
+    /// The team of the token that requests it. The permit is that team's, and what it takes counts for its share.
     #[n(12)]
     pub token: Option<TokenId>,
 }

@@ -169,11 +169,6 @@ name!(
 );
 
 name!(
-    /// Identifies requests for the same thing, within their resource: such as `contact/42`, or the id of an event.
-    CoalesceKey, max 256, |text| if text.is_empty() { Err(BadName::Empty) } else { no_control_characters(text) }
-);
-
-name!(
     /// The prefix of some coalesce keys; of all if it is empty.
     #[derive(Default)]
     CoalesceKeyPrefix, max 256, |text| no_control_characters(text)
@@ -206,7 +201,7 @@ fn is_identifier(text: &str, also: &[u8]) -> bool {
     text.bytes().next().is_some_and(plain) && text.bytes().all(|b| plain(b) || also.contains(&b))
 }
 
-fn no_control_characters(text: &str) -> Result<(), BadName> {
+pub(super) fn no_control_characters(text: &str) -> Result<(), BadName> {
     let is_plain = text.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     match !is_plain && text.chars().any(char::is_control) {
         true => Err(BadName::Malformed("must not contain control characters")),

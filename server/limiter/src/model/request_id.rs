@@ -6,8 +6,8 @@ use minicbor::{Decode, Decoder, Encode, Encoder, data::Type};
 
 use super::{BadName, TokenId, name::GivenRequestId};
 
-/// Identifies one request of a client, over all its retries (an idempotency key). The same text is another id for each token, and for
-/// who shows none.
+/// Identifies one request of a client, over all its retries (an idempotency key). The same text is another id for each team, and for
+/// who shows no token.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     token: Option<TokenId>,
@@ -20,7 +20,7 @@ impl RequestId {
         Ok(RequestId { token: None, given: GivenRequestId::new(text)? })
     }
 
-    /// The same text, given by the bearer of a token.
+    /// The same text, given by a token of this team.
     #[must_use]
     pub fn of_token(self, token: TokenId) -> RequestId {
         RequestId { token: (!crate::seeded_bug!("tokens-share-request-ids")).then_some(token), ..self }

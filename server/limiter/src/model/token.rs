@@ -1,15 +1,15 @@
 //! Tokens: what a client may do, and on which resources.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::fmt;
 
-use minicbor::{Decode, Decoder, Encode, Encoder};
+use minicbor::{Decode, Encode};
 
 use super::{Label, LimitName, ResourceName, ResourcePattern, WallTime};
 
 /// The name of a token. Named as limits are.
 pub type TokenName = LimitName;
 
-/// Identifies a token, for ever: the count of tokens ever created.
+/// Identifies a token, for ever: the count of tokens ever created. A team has the id of its first token ([`Tokens::team`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct TokenId(#[n(0)] pub u64);
@@ -38,6 +38,9 @@ pub struct Token {
     /// How much its bearer may take of what all share, such as leases or places in the waiting queue: 1 to 100 percent.
     #[n(6)]
     pub share_percent: u32,
+    /// The name of its team, if that is not its own. The tokens of a team have the same permits, results and request ids, and one share.
+    #[n(7)]
+    pub team: Option<TokenName>,
 }
 
 /// What the bearer of a token shows.
@@ -91,6 +94,11 @@ impl Token {
         (all / 100 * u64::from(self.share_percent)).max(1)
     }
 
+    /// The name of its team.
+    pub fn team_name(&self) -> &TokenName {
+        self.team.as_ref().unwrap_or(&self.name)
+    }
+
     /// Whether it is about this resource.
     pub fn covers(&self, resource: &ResourceName) -> bool {
         self.resources.iter().any(|pattern| pattern.matches(resource))
@@ -133,76 +141,5 @@ impl fmt::Display for TokenQuota {
             TokenQuota::CounterBytes => "bytes of counters",
             TokenQuota::Resources => "resources",
         })
-    }
-}
-
-/// All tokens of the cluster. Copies share them: the whole table is copied for a change, which is rare.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tokens(Arc<TokenTable>);
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-struct TokenTable {
-    /// The last id given.
-    #[n(0)]
-    created: u64,
-    #[n(1)]
-    by_id: BTreeMap<TokenId, Token>,
-}
-
-impl Tokens {
-    /// The token of this id, unless it was revoked.
-    pub fn get(&self, id: TokenId) -> Option<&Token> {
-        self.0.by_id.get(&id)
-    }
-
-    /// All of them, the oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = (TokenId, &Token)> {
-        self.0.by_id.iter().map(|(id, token)| (*id, token))
-    }
-
-    /// Whether these are the same copy: then nothing has changed.
-    pub fn is_same_copy(&self, other: &Tokens) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-
-    /// The id of the token of this name.
-    pub fn named(&self, name: &TokenName) -> Option<TokenId> {
-        self.iter().find(|(_, token)| token.name == *name).map(|(id, _)| id)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.by_id.len()
-    }
-
-    pub(crate) fn never_were(&self) -> bool {
-        self.0.created == 0
-    }
-
-    pub(crate) fn insert(&mut self, token: Token) -> TokenId {
-        let table = Arc::make_mut(&mut self.0);
-        table.created += 1;
-        let id = TokenId(table.created);
-        table.by_id.insert(id, token);
-        id
-    }
-
-    pub(crate) fn remove(&mut self, id: TokenId) {
-        Arc::make_mut(&mut self.0).by_id.remove(&id);
-    }
-}
-
-impl<C> Encode<C> for Tokens {
-    fn encode<W: minicbor::encode::Write>(
-        &self,
-        e: &mut Encoder<W>,
-        ctx: &mut C,
-    ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        self.0.encode(e, ctx)
-    }
-}
-
-impl<'b, C> Decode<'b, C> for Tokens {
-    fn decode(d: &mut Decoder<'b>, ctx: &mut C) -> Result<Self, minicbor::decode::Error> {
-        TokenTable::decode(d, ctx).map(|table| Tokens(Arc::new(table)))
     }
 }

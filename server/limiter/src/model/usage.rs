@@ -164,7 +164,7 @@ pub struct HeldSlot {
     /// Its fencing generation.
     #[n(3)]
     pub generation: u64,
-    /// By which permit.
+    /// By which permit; 0 if that is hidden.
     #[n(4)]
     pub permit: PermitId,
     /// Whose.
@@ -182,4 +182,17 @@ pub struct HeldSlot {
     /// What is left; zero in grace or quarantine.
     #[n(9)]
     pub lease_left: Nanos,
+}
+
+impl HeldSlot {
+    /// Leaves only what the resource's figures say, too: which consumer holds the slot, and for how long.
+    pub fn hide_permit(&mut self) {
+        (self.permit, self.generation) = (PermitId(0), 0);
+        (self.subject, self.operation) = Default::default();
+    }
+
+    /// Whether its permit is hidden.
+    pub fn is_hidden(&self) -> bool {
+        self.permit == PermitId(0)
+    }
 }

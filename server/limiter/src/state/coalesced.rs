@@ -4,7 +4,7 @@
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
 use super::{CowMap, StaticDefault};
-use crate::model::{ClusterTime, CoalesceKey, CoalesceKeys, PermitId, ResultBytes, TokenId};
+use crate::model::{ClusterTime, CoalesceKey, PermitId, ResultBytes, TokenId};
 
 /// The most coalesced calls of a resource that are in flight at a time. The public API states it.
 pub(crate) const MAX_CALLS: usize = 10_000;
@@ -51,7 +51,7 @@ pub(crate) struct Kept {
     /// It has expired from then on, whether or not it has been removed.
     #[n(2)]
     pub until: ClusterTime,
-    /// Of who made the call.
+    /// The team that made the call.
     #[n(3)]
     pub token: Option<TokenId>,
 }
@@ -105,9 +105,9 @@ impl Coalesced {
     }
 
     /// Keeps the calls in flight from leaving a result in the cache. Takes time in proportion to the calls.
-    pub(crate) fn outdate(&mut self, keys: &CoalesceKeys) {
-        let outdated = self.calls.iter().map(|(key, _)| key).filter(|key| keys.contain(key));
-        for key in outdated.cloned().collect::<Vec<_>>() {
+    pub(crate) fn outdate(&mut self, which: impl Fn(&CoalesceKey, PermitId) -> bool) {
+        let outdated = self.calls.iter().filter(|(key, call)| which(key, call.permit));
+        for key in outdated.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             if let Some(call) = self.calls.get_mut(&key) {
                 call.is_outdated = true;
             }

@@ -57,7 +57,7 @@ pub(crate) struct Permit {
     /// Its call was reported as throttled, failed or timed out before its release.
     #[cbor(n(15), default, skip_if = "std::ops::Not::not")]
     pub reported: bool,
-    /// Of who requested it.
+    /// The team that requested it.
     #[n(16)]
     pub token: Option<TokenId>,
 }

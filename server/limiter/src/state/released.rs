@@ -4,7 +4,7 @@
 use minicbor::{Decode, Encode};
 
 use super::{CowMap, Permit, StaticDefault};
-use crate::model::{Label, PermitId};
+use crate::model::{Label, PermitId, TokenId};
 
 /// The most that a resource remembers; the oldest is forgotten first. The public API states it.
 const CALLS_MAX: usize = 1_000;
@@ -24,6 +24,8 @@ pub(crate) struct ReleasedCall {
     pub consumer: Label,
     #[n(3)]
     pub subject: Label,
+    #[n(4)]
+    pub team: Option<TokenId>,
 }
 
 impl StaticDefault for ReleasedCalls {
@@ -42,11 +44,11 @@ impl ReleasedCalls {
         self.0.get(&id)
     }
 
-    pub(crate) fn remember(&mut self, id: PermitId, permit: &Permit) {
+    pub(crate) fn remember(&mut self, id: PermitId, permit: &Permit, team: Option<TokenId>) {
         let Permit { key, operation, consumer, subject, .. } = permit;
         let (key, operation) = (key.clone(), operation.clone());
         let (consumer, subject) = (consumer.clone(), subject.clone());
-        self.0.insert(id, ReleasedCall { key, operation, consumer, subject });
+        self.0.insert(id, ReleasedCall { key, operation, consumer, subject, team });
         if self.0.len() > CALLS_MAX
             && let Some((&oldest, _)) = self.0.first()
         {

@@ -127,7 +127,7 @@ pub fn invalidation(args: &mut ArgumentConsumer) -> Parsed<InvalidateResults> {
         (None, prefix) => CoalesceKeys::With(CoalesceKeyPrefix::new(prefix.unwrap_or_default())?),
         _ => return Err("a key or a prefix".into()),
     };
-    Ok(InvalidateResults { resource, keys })
+    Ok(InvalidateResults { resource, keys, team: None })
 }
 
 pub fn acquire(args: &mut ArgumentConsumer) -> Parsed<Acquire> {

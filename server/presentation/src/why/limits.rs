@@ -97,11 +97,14 @@ fn slots(limit: &Limit, counter: &CounterFigures, held: &[HeldSlot]) -> Obstacle
             }
             _ => "its lease has run out, and the slot is free soon".to_owned(),
         };
+        let cure = match oldest.permit_id.as_str() {
+            "" => "its team or an administrator can release it".to_owned(),
+            id => format!("`tollgate release {id}` frees it"),
+        };
         sentence += &format!(
-            " The oldest is held for {} by {} ({lease}); if that worker is gone, `tollgate release {}` frees it.",
+            " The oldest is held for {} by {} ({lease}); if that worker is gone, {cure}.",
             duration::wire(oldest.held_for),
             consumer(&oldest.consumer),
-            oldest.permit_id
         );
     }
     // Slots that change hands come back soon.

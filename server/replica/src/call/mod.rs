@@ -10,7 +10,10 @@ mod work_report;
 use std::{fmt, sync::Arc};
 
 use minicbor::{Decode, Encode};
-use tollgate_history::Period;
+use tollgate_history::{
+    Period,
+    audit::{Action, Actor, AuditQuery},
+};
 use tollgate_limiter::{
     CallTarget, Command, Label, LogVersion, Nanos, RequestId, ResourceName, ResourcePattern, TokenId, Work,
 };
@@ -88,6 +91,16 @@ pub enum Call {
     /// List a proxy in the leader's [`Activity`] for some seconds. Nothing is written.
     #[n(12)]
     ReportProxy(#[n(0)] Box<ProxyReport>),
+    /// A call that the audit log records, with who makes it. Only the router wraps a call so, last of all.
+    #[n(20)]
+    OfActor {
+        /// Who.
+        #[n(0)]
+        actor: Box<Actor>,
+        /// Any other call.
+        #[n(1)]
+        call: Box<Call>,
+    },
 }
 
 /// How long a request may wait for its turn. The time counts from the first try, even if another node led then.
@@ -125,6 +138,7 @@ impl Call {
     pub fn token(&self) -> Option<TokenId> {
         match self {
             Call::OfToken { token, .. } => Some(*token),
+            Call::OfActor { call, .. } => call.token(),
             _ => None,
         }
     }
@@ -198,6 +212,18 @@ impl Call {
         }
     }
 
+    /// Whether the audit log records it if it succeeds.
+    pub fn is_audited(&self) -> bool {
+        match self {
+            Call::OfToken { call, .. } => call.is_audited(),
+            Call::Command { command, .. } => Action::of(command).is_some(),
+            call => matches!(
+                call,
+                Call::AddMember(_) | Call::Admit(_) | Call::MoveMember(_) | Call::RemoveMember(_)
+            ),
+        }
+    }
+
     /// The call itself, regardless of the caller.
     fn inner_mut(&mut self) -> &mut Call {
         match self {
@@ -215,6 +241,7 @@ impl Call {
             Call::OfToken { call, .. } => call.needed_rules().max(LogVersion::TOKENS),
             Call::Query(Query::History { .. }) => LogVersion::HISTORY,
             Call::Query(Query::Activity) | Call::ReportProxy(_) => LogVersion::LEADER_REPORTS_ACTIVITY,
+            Call::Query(Query::Audit(_)) => LogVersion::AUDIT,
             _ => LogVersion::FIRST,
         }
     }
@@ -322,4 +349,7 @@ pub enum Query {
     /// What only the leader knows of all resources.
     #[n(12)]
     Activity,
+    /// Who changed what.
+    #[n(20)]
+    Audit(#[n(0)] AuditQuery),
 }

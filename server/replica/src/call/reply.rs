@@ -1,7 +1,7 @@
 //! The replies to calls.
 
 use minicbor::{Decode, Encode};
-use tollgate_history::HistoryView;
+use tollgate_history::{HistoryView, audit::AuditPage};
 use tollgate_limiter::{
     ClusterTime, CommandOutcome, CommandResult, FeedbackRules, LogVersion, Nanos, PermitId, ResourceUsage,
     StoredResource, WorkEstimate, WorkRejection,
@@ -64,6 +64,9 @@ pub enum Reply {
     /// To [`Call::ReportProxy`](super::Call::ReportProxy).
     #[n(13)]
     ProxyListed,
+    /// To [`Query::Audit`](super::Query::Audit).
+    #[n(20)]
+    Audit(#[n(0)] AuditPage),
 }
 
 /// The answer to what was decided at once.

@@ -2,12 +2,12 @@
 //! here what the call may do, once it has arrived.
 //!
 //! What a token is not for does not exist for its bearer: names are refused whether or not there is such a resource, and the permits of
-//! others are answered as those that have ended.
+//! others are answered as those that have ended ([`super::ownership`]).
 
 use std::sync::Arc;
 
 use tollgate_limiter::{
-    Acquire, Command, CommandError, Label, PermitId, ResourceName, Token, TokenId, WallTime, seeded_bug,
+    Acquire, Command, LogVersion, Release, Renew, ResourceName, Token, TokenId, WallTime,
 };
 use tollgate_queue::MAX_WAITERS;
 
@@ -18,14 +18,15 @@ use super::{
 };
 
 /// The reply to a call that is not carried out.
-type Refused = Box<Result<Reply, ReplicaError>>;
+pub(super) type Refused = Box<Result<Reply, ReplicaError>>;
 
 impl<C> Replica<C> {
     /// The call as it is carried out for the bearer of the token, or the reply that it gets instead.
     pub(super) fn allow(&self, id: TokenId, mut call: Call, now: WallTime) -> Result<Call, Refused> {
         let token = self.valid_token(id, now).ok_or_else(|| Box::new(Err(ReplicaError::TokenEnded)))?;
-        self.check(token, &mut call)?;
-        name_token(id, &mut call);
+        let team = self.machine.limiter().tokens().team(id);
+        self.check(token, team, &mut call)?;
+        name_team(team, &mut call);
         if call.wait().is_some() {
             self.check_waiting(id, token)?;
         }
@@ -47,19 +48,24 @@ impl<C> Replica<C> {
         self.machine.limiter().tokens().get(id).filter(|token| !token.has_ended(now))
     }
 
-    fn check(&self, token: &Token, call: &mut Call) -> Result<(), Refused> {
+    fn check(&self, token: &Token, team: TokenId, call: &mut Call) -> Result<(), Refused> {
         use Permission::{Administration, Permits, Reading};
         match call {
             Call::Command { command, .. } => match command {
                 Command::Acquire(acquire) => check_acquire(token, acquire),
-                Command::Renew(renew) => self.check_permit(token, renew.permit),
-                Command::Release(release) => self.check_permit(token, release.permit),
-                Command::Report(report) => {
-                    let others = |permit: &PermitId| self.granted_for(*permit).is_some_and(|of| !is_covered(token, of));
-                    report.permit = report.permit.filter(|permit| !others(permit));
-                    check_on(token, Permits, &report.resource)
+                Command::Renew(Renew { permit, .. }) | Command::Release(Release { permit, .. }) => {
+                    check_permission(token, over_permits(token))?;
+                    self.check_permit(token, team, *permit)
                 }
-                Command::InvalidateResults(order) => check_on(token, Permits, &order.resource),
+                Command::Report(report) => {
+                    check_on(token, Permits, &report.resource)?;
+                    self.check_report(token, team, report)
+                }
+                Command::InvalidateResults(order) => {
+                    let has_teams = self.machine.rules() >= LogVersion::TEAMS;
+                    order.team = (has_teams && !token.permissions.administration).then_some(team);
+                    check_on(token, over_permits(token), &order.resource)
+                }
                 Command::CreateResource(resource, _) => check_on(token, Administration, &resource.name),
                 Command::UpdateResource(update) => check_on(token, Administration, &update.resource.name),
                 Command::DeleteResource(delete) => check_on(token, Administration, &delete.name),
@@ -87,6 +93,17 @@ impl<C> Replica<C> {
                     }
                     check_permission(token, Reading)
                 }
+                // It names other tokens and their addresses.
+                Query::Audit(_) if token.covers_everything() && token.permissions.reading => Ok(()),
+                Query::Audit(query) => {
+                    if !token.covers_everything() {
+                        query.within.clone_from(&token.resources);
+                    }
+                    match &query.resource {
+                        Some(name) => check_on(token, Administration, name),
+                        None => check_permission(token, Administration),
+                    }
+                }
                 Query::Estimate(work) => {
                     work.steps.iter().try_for_each(|step| check_on(token, Reading, &step.resource))
                 }
@@ -104,41 +121,30 @@ impl<C> Replica<C> {
             | Call::RemoveMember(_)
             | Call::TransferLeadership(_)
             | Call::RegisterIncarnation { .. }
+            | Call::OfActor { .. }
             | Call::OfToken { .. } => check_everywhere(token, Administration),
         }
     }
-
-    fn check_permit(&self, token: &Token, permit: PermitId) -> Result<(), Refused> {
-        check_permission(token, Permission::Permits)?;
-        let is_own = seeded_bug!("foreign-permits-are-reached")
-            || token.covers_everything() && token.consumers.is_empty()
-            || self.granted_for(permit).is_some_and(|of| is_covered(token, of));
-        if is_own { Ok(()) } else { Err(Box::new(Ok(Err(CommandError::PermitEnded).into()))) }
-    }
-
-    /// The resource and the consumer of a permit, also if it was released lately.
-    fn granted_for(&self, permit: PermitId) -> Option<(&ResourceName, &Label)> {
-        self.machine.limiter().granted_for(permit).or_else(|| self.releases.find_granted_for(permit))
-    }
 }
 
-fn is_covered(token: &Token, (resource, consumer): (&ResourceName, &Label)) -> bool {
-    token.covers(resource) && token.speaks_for(consumer)
+/// The permission by which a token acts on permits and results that exist.
+fn over_permits(token: &Token) -> Permission {
+    if token.permissions.administration { Permission::Administration } else { Permission::Permits }
 }
 
-/// Whatever the command takes counts for the token, and no request id is that of another's.
-fn name_token(token: TokenId, call: &mut Call) {
+/// Whatever the command takes is the team's, and no request id is that of another team.
+fn name_team(team: TokenId, call: &mut Call) {
     match call {
         Call::Command { command: Command::Acquire(acquire), .. } => {
-            let is_named = acquire.request_id.as_ref().is_none_or(|id| id.token() == Some(token));
+            let is_named = acquire.request_id.as_ref().is_none_or(|id| id.token() == Some(team));
             // The node that was called has done this, unless a service of its forgot to.
-            if acquire.token != Some(token) || !is_named {
+            if acquire.token != Some(team) || !is_named {
                 let acquire = Arc::make_mut(acquire);
-                acquire.token = Some(token);
-                acquire.request_id = acquire.request_id.take().map(|id| id.of_token(token));
+                acquire.token = Some(team);
+                acquire.request_id = acquire.request_id.take().map(|id| id.of_token(team));
             }
         }
-        Call::Command { command: Command::CreateResource(_, created_by), .. } => *created_by = Some(token),
+        Call::Command { command: Command::CreateResource(_, created_by), .. } => *created_by = Some(team),
         _ => {}
     }
 }

@@ -19,7 +19,7 @@ use super::{
         fatal::Fatal,
         machine::Registered,
     },
-    Effect, Replica,
+    Effect, Replica, attribution,
     leadership::Proposal,
     releases::Releases,
 };
@@ -94,9 +94,9 @@ impl<C> Replica<C> {
         let mut answers = std::mem::take(&mut self.answers);
         let mut registered = Vec::new();
         let freed = self.freed_by(entry);
-        let granted_for = Releases::granted_for(entry, self.machine.limiter());
+        let holders = Releases::holders(entry, self.machine.limiter());
         self.machine.apply(position, entry, &mut answers, &mut registered);
-        self.releases.record(entry, &answers, granted_for);
+        self.releases.record(entry, &answers, holders);
         if proposal.is_some() {
             self.report_vendor_calls(entry, &answers);
         }
@@ -179,6 +179,9 @@ impl<C> Replica<C> {
         };
         let conf_state = self.node.apply_conf_change(&raft_change)?;
         let was_member = self.machine.has_node(self.config.id);
+        if let Some((change, (at, actor))) = change.as_ref().zip(attribution::of_context(context)) {
+            self.machine.audit_change(change, at, actor);
+        }
         self.machine.reconfigure(position, change, &conf_state);
         self.notify_apply_observer(position, None, &[]);
         if was_member && !self.machine.has_node(self.config.id) {

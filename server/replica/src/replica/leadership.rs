@@ -20,6 +20,7 @@ use super::{
     },
     Effect, Replica,
     activity::Proxies,
+    attribution::{self, Attribution},
     in_flight::CommandsByResource,
     membership::{PendingChange, RequestedRemoval},
     packing::Draft,
@@ -53,6 +54,7 @@ pub(super) struct Leadership<C> {
     pub queue: VecDeque<(Command, Option<OpenCall<C>>)>,
     pub waiters: Waiters<C>,
     pub proxies: Proxies,
+    pub attribution: Attribution,
     pub proposals: VecDeque<Proposal<C>>,
     pub registrations: Vec<(Registration, Option<C>)>,
     /// An entry is needed even without commands, for its stamp: a lease ran out, or a new cluster has its first time.
@@ -84,6 +86,7 @@ impl<C> Leadership<C> {
             queue: VecDeque::new(),
             waiters: Waiters::default(),
             proxies: Proxies::default(),
+            attribution: Attribution::default(),
             proposals: VecDeque::new(),
             registrations: Vec::new(),
             needs_entry: false,
@@ -116,6 +119,7 @@ impl<C> Leadership<C> {
 impl<C> Replica<C> {
     /// A call has arrived. It is queued or refused; nothing is proposed yet.
     pub(super) fn handle_call(&mut self, call: Call, mut open: OpenCall<C>, now: ClockReading) {
+        let (call, actor) = attribution::split(call);
         if let Some(reply) = self.reply_from_here(&call, now) {
             return self.reply(open.caller, Ok(reply));
         }
@@ -137,13 +141,16 @@ impl<C> Replica<C> {
             call => (Ok(call), None),
         };
         let allowed = allowed.map(|call| self.spelt_as_defined(call));
+        if let Ok(call) = &allowed {
+            self.attribute(call, open.number, (actor, token));
+        }
         let Some(leadership) = &mut self.leadership else { return };
         let call = match allowed {
             Ok(call) => call,
             Err(refused) => return leadership.reads.queue(Read::Refused(refused), open.caller),
         };
         match call {
-            Call::Query(query) => leadership.reads.queue(Read::Query(query), open.caller),
+            Call::Query(query) => leadership.reads.queue(Read::Query(query, token), open.caller),
             Call::ReportProxy(report) => self.list_proxy(*report, token, open.caller, now.monotonic),
             // A handover writes nothing here, and helps when the disk is full.
             Call::TransferLeadership(to) => self.transfer_leadership(to, open.caller),
@@ -164,7 +171,7 @@ impl<C> Replica<C> {
                 leadership.queue.push_back((command, Some(open)));
             }
             // By now, a token's call has been unwrapped and work has been counted.
-            Call::OfToken { .. } | Call::CountWork(_) => {
+            Call::OfToken { .. } | Call::OfActor { .. } | Call::CountWork(_) => {
                 self.reply(open.caller, Err(ReplicaError::TokenEnded))
             }
             Call::AddMember(member) => self.add_member(member, open.caller),
@@ -200,6 +207,7 @@ impl<C> Replica<C> {
             self.should_batch() || self.handover.is_some() || self.node.raft.lead_transferee.is_some();
         let Some(leadership) = &mut self.leadership else { return };
         leadership.waiters.queue.set_now(QueueTime { monotonic: now.monotonic, stamp });
+        leadership.attribution.now = stamp.wall;
         if !leadership.is_established || !leadership.has_work(now) {
             return;
         }

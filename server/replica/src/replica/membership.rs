@@ -10,7 +10,7 @@ use tracing::info;
 use super::{
     super::{
         call::{MemberChange, MemberRefusal, ReplicaError, Reply},
-        entry::{Change, encode},
+        entry::Change,
         members::{Member, NodeId},
     },
     ELECTION_TICKS, Replica,
@@ -144,7 +144,8 @@ impl<C> Replica<C> {
 
     pub(super) fn propose_change(&mut self, change: Change, caller: Option<C>) {
         let proposed = self.can_change().then(|| {
-            let raft_change = self.raft_change(&change);
+            let mut raft_change = self.raft_change(&change);
+            raft_change.set_context(self.change_context(&change, caller.is_some()).into());
             self.node.propose_conf_change(Vec::new(), raft_change)
         });
         match (proposed, &mut self.leadership) {
@@ -182,7 +183,6 @@ impl<C> Replica<C> {
             true => ConfChangeTransition::Implicit,
             false => ConfChangeTransition::Auto,
         });
-        raft_change.set_context(encode(change).into());
         raft_change
     }
 

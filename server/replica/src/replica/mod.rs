@@ -25,7 +25,8 @@
 //! * [`slow_disk`]: detects that the leader's own disk delays the cluster.
 //! * [`snapshots`]: taken here, or received from the leader.
 //! * [`arrivals`]: when entries came into the log.
-//! * [`access`]: what the bearer of a token may do.
+//! * [`access`]: what the bearer of a token may do; [`ownership`]: with which permits.
+//! * [`attribution`]: who ordered a change, on its way to the audit log.
 //! * [`spelling`]: operations as the definitions spell them, and those that none knows.
 //! * [`validate_message`]: checks messages before Raft steps them.
 //! * [`view`]: the status of the replica for the rest of the node.
@@ -40,6 +41,7 @@ mod admission;
 mod apply;
 mod apply_observer;
 mod arrivals;
+mod attribution;
 mod catch_up;
 mod event;
 mod in_flight;
@@ -48,6 +50,7 @@ mod leadership_transfer;
 mod membership;
 mod monitoring;
 mod open_requests;
+mod ownership;
 mod packing;
 mod planning;
 mod queue_figures;

@@ -75,6 +75,10 @@ impl<C> Replica<C> {
                     self.decide(acquire, call, moment, &mut draft)
                 }
                 Some((command, call)) => {
+                    let actors = &mut leadership.attribution.by_call;
+                    if let Some(actor) = call.as_ref().and_then(|call| actors.remove(&call.number)) {
+                        draft.entry.attribute_next(actor);
+                    }
                     self.give_on_slots(&command, &mut draft);
                     draft.calls.push(call);
                     draft.entry.push(command);

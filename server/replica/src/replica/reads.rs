@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use raft::ReadState;
-use tollgate_limiter::{CallTarget, FeedbackRules, seeded_bug};
+use tollgate_limiter::{CallTarget, FeedbackRules, TokenId, seeded_bug};
 use tollgate_queue::QueueTime;
 
 use crate::clock::ClockReading;
@@ -26,7 +26,8 @@ const HELD_SLOTS_MAX: usize = 10_000;
 
 /// What is answered once this node is known to lead still.
 pub(super) enum Read {
-    Query(Query),
+    /// With the token of who asks.
+    Query(Query, Option<TokenId>),
     Refused(Box<Result<Reply, ReplicaError>>),
 }
 
@@ -131,14 +132,21 @@ impl<C> Replica<C> {
         while let Some(reads) = self.leadership.as_mut().and_then(|l| l.reads.take_answerable(applied)) {
             for (read, caller) in reads {
                 match read {
-                    Read::Query(query) => self.answer_query(query, moment, now, caller),
+                    Read::Query(query, token) => self.answer_query(query, token, moment, now, caller),
                     Read::Refused(refused) => self.reply(caller, *refused),
                 }
             }
         }
     }
 
-    fn answer_query(&mut self, query: Query, moment: QueueTime, now: ClockReading, caller: C) {
+    fn answer_query(
+        &mut self,
+        query: Query,
+        token: Option<TokenId>,
+        moment: QueueTime,
+        now: ClockReading,
+        caller: C,
+    ) {
         let limiter = self.machine.limiter();
         let stamp = moment.stamp;
         let reply = match query {
@@ -154,6 +162,7 @@ impl<C> Replica<C> {
                 if let Some(usage) = &mut usage {
                     self.add_waiting(usage, moment);
                     usage.storage_full = self.disk_is_low;
+                    self.hide_foreign_permits(&mut usage.held, token);
                 }
                 Reply::Usage(usage.map(Box::new))
             }
@@ -162,6 +171,7 @@ impl<C> Replica<C> {
                     self.machine.history().view(resource.as_ref(), &within, period, limiter.now().max(stamp));
                 Reply::History(Box::new(view))
             }
+            Query::Audit(query) => Reply::Audit(self.machine.audit().page(&query)),
             Query::Cluster | Query::ClusterHere => Reply::Cluster(Box::new(self.view_with_clocks(now))),
             Query::FeedbackRulesHere(called) => {
                 Reply::FeedbackRules(Box::new(self.feedback_rules(&called).unwrap_or_default()))

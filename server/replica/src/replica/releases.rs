@@ -5,8 +5,8 @@
 //! contain it. It changes the reply that a caller gets, never the decision.
 
 use tollgate_limiter::{
-    CallTarget, Command, CommandError, CommandOutcome, CommandResult, FeedbackRules, Label, Limiter, Nanos,
-    PermitId, ResourceName,
+    CallTarget, Command, CommandError, CommandOutcome, CommandResult, FeedbackRules, Holder, Label, Limiter,
+    Nanos, PermitId,
 };
 
 use super::super::entry::Entry;
@@ -27,39 +27,27 @@ struct Released {
     permit: PermitId,
     held_for: Nanos,
     /// By it feedback is interpreted, calls are counted, and tokens are checked.
-    granted_for: Option<GrantedFor>,
+    holder: Option<Holder>,
 }
 
-/// The resource of a permit, and the consumer that requested it.
-pub(super) type GrantedFor = (ResourceName, Label);
-
 impl Releases {
-    /// For what each permit that an entry releases was granted, by the position of the command. It can be determined only before the entry
+    /// The holder of each permit that an entry releases, by the position of the command. It can be determined only before the entry
     /// is applied.
-    pub(super) fn granted_for(entry: &Entry, limiter: &Limiter) -> Vec<(usize, GrantedFor)> {
-        let granted_for = |(position, command): (usize, &Command)| match command {
-            Command::Release(release) => {
-                let (resource, consumer) = limiter.granted_for(release.permit)?;
-                Some((position, (resource.clone(), consumer.clone())))
-            }
+    pub(super) fn holders(entry: &Entry, limiter: &Limiter) -> Vec<(usize, Holder)> {
+        let holder = |(position, command): (usize, &Command)| match command {
+            Command::Release(release) => Some((position, limiter.holder(release.permit)?)),
             _ => None,
         };
-        entry.commands.iter().enumerate().filter_map(granted_for).collect()
+        entry.commands.iter().enumerate().filter_map(holder).collect()
     }
 
     /// Records the releases of an entry that was applied.
-    pub(super) fn record(
-        &mut self,
-        entry: &Entry,
-        answers: &[CommandResult],
-        granted_for: Vec<(usize, GrantedFor)>,
-    ) {
-        let mut granted_for = granted_for.into_iter().peekable();
+    pub(super) fn record(&mut self, entry: &Entry, answers: &[CommandResult], holders: Vec<(usize, Holder)>) {
+        let mut holders = holders.into_iter().peekable();
         for (position, (command, answer)) in entry.commands.iter().zip(answers).enumerate() {
-            let granted_for =
-                granted_for.next_if(|(of, _)| *of == position).map(|(_, granted_for)| granted_for);
+            let holder = holders.next_if(|(of, _)| *of == position).map(|(_, holder)| holder);
             if let (Command::Release(release), Ok(CommandOutcome::Released(held_for))) = (command, answer) {
-                self.insert(Released { permit: release.permit, held_for: *held_for, granted_for });
+                self.insert(Released { permit: release.permit, held_for: *held_for, holder });
             }
         }
     }
@@ -78,15 +66,15 @@ impl Releases {
     pub(super) fn feedback_rules(&self, called: &CallTarget, limiter: &Limiter) -> Option<FeedbackRules> {
         let of_released = || {
             let CallTarget::With(permit) = called else { return None };
-            let (resource, _) = self.find(*permit)?.granted_for.clone()?;
+            let resource = self.holder(*permit)?.resource.clone();
             limiter.feedback_rules(&CallTarget::Of { resource, key: Label::default() })
         };
         limiter.feedback_rules(called).or_else(of_released).cloned()
     }
 
-    /// For what a permit was granted that was released lately, if it is recorded.
-    pub(super) fn find_granted_for(&self, permit: PermitId) -> Option<(&ResourceName, &Label)> {
-        self.find(permit)?.granted_for.as_ref().map(|(resource, consumer)| (resource, consumer))
+    /// The holder of a permit that was released lately, if it is recorded.
+    pub(super) fn holder(&self, permit: PermitId) -> Option<&Holder> {
+        self.find(permit)?.holder.as_ref()
     }
 
     /// Whether the permit was released lately.
@@ -118,11 +106,7 @@ mod tests {
     fn releases(permits: &[u64]) -> Releases {
         let mut releases = Releases::default();
         for &permit in permits {
-            releases.insert(Released {
-                permit: PermitId(permit),
-                held_for: Nanos(permit),
-                granted_for: None,
-            });
+            releases.insert(Released { permit: PermitId(permit), held_for: Nanos(permit), holder: None });
         }
         releases
     }

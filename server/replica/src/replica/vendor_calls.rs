@@ -27,7 +27,7 @@ impl<C> Replica<C> {
     fn ended(&self, command: &Command, answer: &CommandResult) -> Option<EndedVendorCall> {
         match (command, answer) {
             (Command::Release(release), Ok(CommandOutcome::Released(held_for))) => Some(EndedVendorCall {
-                resource: self.releases.find_granted_for(release.permit)?.0.clone(),
+                resource: self.releases.holder(release.permit)?.resource.clone(),
                 permit: Some(release.permit),
                 outcome: release.outcome,
                 held_for: Some(*held_for),

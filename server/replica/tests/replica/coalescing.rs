@@ -42,7 +42,7 @@ fn found(permit: PermitId) -> Call {
 
 fn invalidate() -> Call {
     let keys = CoalesceKeys::One(key());
-    command(Command::InvalidateResults(InvalidateResults { resource: resource(), keys }))
+    command(Command::InvalidateResults(InvalidateResults { resource: resource(), keys, team: None }))
 }
 
 fn has_result(reply: &Reply) -> bool {

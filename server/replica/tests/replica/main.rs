@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test ends at its first surprise")]
 
 mod admission;
+mod audit;
 mod cluster;
 mod coalescing;
 mod disk_space;
@@ -16,6 +17,7 @@ mod journal;
 mod members;
 mod messages;
 mod slow_disks;
+mod teams;
 mod time;
 mod tokens;
 mod upgrade;

@@ -20,6 +20,7 @@ pub fn create(cluster: &mut Cluster, name: &str, resources: &str, share_percent:
         consumers: vec![],
         ends_at: None,
         share_percent,
+        team: None,
     };
     let Reply::Command { result: answer, .. } = cluster.ask(command(Command::CreateToken(Box::new(token))))
     else {
@@ -29,7 +30,7 @@ pub fn create(cluster: &mut Cluster, name: &str, resources: &str, share_percent:
     token
 }
 
-fn of(token: TokenId, call: Call) -> Call {
+pub fn of(token: TokenId, call: Call) -> Call {
     Call::OfToken { token, call: Box::new(call) }
 }
 

@@ -144,7 +144,7 @@ fn read(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Option<Acqui
         request_id: None,
         alternatives: alternatives?,
         coalesce_key,
-        token: bearer::token(),
+        token: bearer::team(),
     })
 }
 

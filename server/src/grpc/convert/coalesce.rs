@@ -68,7 +68,9 @@ pub fn invalidation(request: &v1::InvalidateResultsRequest) -> Result<Command, I
     };
     let order = resource.zip(keys);
     fields.finish(
-        order.map(|(resource, keys)| Command::InvalidateResults(InvalidateResults { resource, keys })),
+        order.map(|(resource, keys)| {
+            Command::InvalidateResults(InvalidateResults { resource, keys, team: None })
+        }),
     )
 }
 

@@ -4,6 +4,7 @@
 
 pub mod acquire;
 mod alternatives;
+pub mod audit;
 pub mod availability;
 pub mod budget;
 pub mod cluster;

@@ -35,6 +35,8 @@ fn read(fields: &mut Fields, wire: v1::Token, hash: SecretHash, now: WallTime) -
         0 => Token::SHARE_PERCENT_DEFAULT,
         stated => fields.within("share_percent", stated.into(), 1..=100) as u32,
     };
+    let team = Some(&wire.team).filter(|team| !team.is_empty() && **team != wire.name);
+    let team = team.and_then(|team| fields.name("team", TokenName::new(team)));
     let certificate = certificate?;
     Some(Token {
         name: name?,
@@ -48,6 +50,7 @@ fn read(fields: &mut Fields, wire: v1::Token, hash: SecretHash, now: WallTime) -
         consumers,
         ends_at: valid_for.map(|span| WallTime(now.0.saturating_add_unsigned(span.0))),
         share_percent,
+        team,
     })
 }
 
@@ -120,5 +123,6 @@ pub fn to_wire(token: &Token, now: WallTime) -> v1::Token {
         },
         valid_for: token.ends_at.map(left),
         share_percent: token.share_percent,
+        team: token.team.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }

@@ -104,7 +104,7 @@ fn held(slot: HeldSlot) -> v1::HeldSlot {
         scope_value: slot.scope_value.to_string(),
         index: slot.index,
         generation: slot.generation,
-        permit_id: permit_id(slot.permit),
+        permit_id: if slot.is_hidden() { String::new() } else { permit_id(slot.permit) },
         consumer: slot.consumer.to_string(),
         subject: slot.subject.to_string(),
         operation: slot.operation.to_string(),

@@ -108,7 +108,7 @@ async fn what_is_asked_reaches_the_replica() {
     let key = CoalesceKey::new("contact/42").unwrap();
     assert_eq!(acquire.coalesce_key.as_ref(), Some(&key));
     let resource = ResourceName::new("acme").unwrap();
-    let order = InvalidateResults { resource, keys: CoalesceKeys::One(key) };
+    let order = InvalidateResults { resource, keys: CoalesceKeys::One(key), team: None };
     assert_eq!(*last, Command::InvalidateResults(order));
 }
 

@@ -86,7 +86,7 @@ function slots(name, held) {
         slot.lease_left_seconds > 0 ? time(slot.lease_left_seconds) : "run out",
         slot.limit,
         el("code", {}, slot.permit_id),
-        button("release", name, "Release …", slot.permit_id),
+        slot.permit_id ? button("release", name, "Release …", slot.permit_id) : "–",
       ],
     }));
   return table(`Held slots: ${number(held.length)}`, ["Holder", "Operation", "Held for", "Lease left", "Limit", "Permit", "Change"], rows);

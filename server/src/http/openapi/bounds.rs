@@ -95,6 +95,8 @@ const BOUNDS: &[(&str, Bounds)] = &[
     ("WorkStep.amounts", DIMENSIONS),
     ("WorkStep.amounts[]", AMOUNT_OR_ZERO),
     ("WorkStep.call_duration", duration(Nanos::ZERO, Nanos::from_secs(24 * 3600))),
+    // history.proto
+    ("ListAuditEventsRequest.page_size", number(1, 1_000)),
     // resource.proto
     ("ListResourcesRequest.page_size", number(1, 1_000)),
     ("GetResourceUsageRequest.max_scope_values", number(1, 1_000)),

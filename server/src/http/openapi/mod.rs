@@ -7,11 +7,12 @@ mod comments;
 mod lenient;
 mod requests;
 mod rules;
+mod servers;
 
 use std::sync::OnceLock;
 
 use axum::{extract::State, response::Response};
-use http::StatusCode;
+use http::{StatusCode, request::Parts};
 use prost_reflect::DescriptorPool;
 use serde_json::{Map, Value, json};
 use tollgate_definitions::{json as definition, reflect::STATUS_FIELDS};
@@ -41,7 +42,7 @@ struct Route {
     answers: fn() -> Vec<(u16, Value)>,
 }
 
-const ROUTES: [Route; 16] = [
+const ROUTES: [Route; 17] = [
     Route {
         path: "/v1/permits",
         method: "post",
@@ -177,6 +178,14 @@ const ROUTES: [Route; 16] = [
         answers: || vec![(200, answers("GetHistoryResponse", shown::history))],
     },
     Route {
+        path: "/v1/audit",
+        method: "get",
+        calls: "HistoryService/ListAuditEvents",
+        id: "ListAuditEvents",
+        addressed: &[],
+        answers: || vec![(200, answers("ListAuditEventsResponse", shown::audit))],
+    },
+    Route {
         path: "/v1/plan",
         method: "post",
         calls: "PlanningService/EstimateWork",
@@ -191,10 +200,12 @@ const ROUTES: [Route; 16] = [
 ];
 
 /// Serves the document.
-pub async fn document(State(state): State<SharedState>) -> Response {
+pub async fn document(State(state): State<SharedState>, head: Parts) -> Response {
     // Outside tests, a process has only one node.
     static DOCUMENT: OnceLock<Value> = OnceLock::new();
-    plain::json(StatusCode::OK, DOCUMENT.get_or_init(|| openapi(&API, &state.node.presets)))
+    let mut document = DOCUMENT.get_or_init(|| openapi(&API, &state.node.presets)).clone();
+    servers::add(&mut document, &head, state.node.access.is_required());
+    plain::json(StatusCode::OK, &document)
 }
 
 /// The document for this API, on a node with these presets.
@@ -250,6 +261,12 @@ fn responses(answers: Vec<(u16, Value)>) -> Value {
         let description = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
         responses
             .insert(status.to_string(), json!({ "description": description, "content": content(schema) }));
+    }
+    for (status, description) in
+        [("401", "The token is missing or not valid."), ("403", "The token does not allow this.")]
+    {
+        responses
+            .insert(status.to_owned(), json!({ "description": description, "content": content(error()) }));
     }
     let other = json!({ "description": "An error: `message` says what to do.", "content": content(error()) });
     responses.insert("default".to_owned(), other);

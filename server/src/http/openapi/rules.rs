@@ -57,7 +57,10 @@ pub fn pattern(field: &FieldDescriptor) -> Option<&'static str> {
         ("Limit" | "Budget", "name") | ("BudgetShare", "limit") => LIMIT,
         ("Limit", "dimension") => LIMIT_OR_NOTHING,
         ("OpenHours", _) => TIME_OF_DAY,
-        ("ListResourcesRequest", "page_token") | ("GetHistoryRequest", "name") => RESOURCE_OR_NOTHING,
+        ("ListResourcesRequest", "page_token") | ("GetHistoryRequest" | "ListAuditEventsRequest", "name") => {
+            RESOURCE_OR_NOTHING
+        }
+        ("ListAuditEventsRequest", "page_token") => "^([0-9]{1,19})?$",
         (_, "resource" | "name") => RESOURCE,
         _ => WITHOUT_CONTROL_CHARACTERS,
     };

@@ -1,4 +1,4 @@
-//! What the fleet did to its vendors.
+//! What the fleet did to its vendors, and who changed what.
 
 use tollgate_presentation::json as shown;
 
@@ -8,4 +8,10 @@ use super::{PlainResult, json_aside, request::PlainRequest};
 pub async fn history(asked: PlainRequest) -> PlainResult {
     let history = asked.call("HistoryService/GetHistory").await?;
     json_aside(move || shown::history(&history)).await
+}
+
+/// A page of the audit log.
+pub async fn audit(asked: PlainRequest) -> PlainResult {
+    let page = asked.call("HistoryService/ListAuditEvents").await?;
+    json_aside(move || shown::audit(&page)).await
 }

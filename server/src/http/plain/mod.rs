@@ -51,6 +51,7 @@ pub fn routes() -> Router<SharedState> {
         .route("/v1/overview", get(overview::overview))
         .route("/v1/cluster", get(overview::cluster))
         .route("/v1/history", get(history::history))
+        .route("/v1/audit", get(history::audit))
         .route("/v1/plan", post(plan::estimate))
         .route("/openapi.json", get(openapi::document))
 }

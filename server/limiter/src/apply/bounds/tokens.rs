@@ -14,6 +14,7 @@ fn token(number: u8, share_percent: u32) -> Command {
         consumers: vec![],
         ends_at: None,
         share_percent,
+        team: None,
     }))
 }
 

@@ -184,7 +184,7 @@ impl Model {
                 gone += known.result.take().map_or(0, |(.., until)| u64::from(now < until));
             }
         }
-        let order = InvalidateResults { resource: plain_acquire().resource, keys };
+        let order = InvalidateResults { resource: plain_acquire().resource, keys, team: None };
         prop_assert_eq!(self.apply(Command::InvalidateResults(order)), Ok(CommandOutcome::Invalidated(gone)));
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends at its first surprise")]
 
+mod audit;
+
 use proptest::{collection::vec, prelude::*};
 use tollgate_history::{History, HistoryView, Period, QueueLength, ResourceView};
 use tollgate_limiter::*;

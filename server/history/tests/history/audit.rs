@@ -1,0 +1,28 @@
+//! The audit log is bounded, and a flood of changes costs only its own events.
+
+use tollgate_history::audit::*;
+use tollgate_limiter::{ResourceName, TokenName, WallTime};
+
+#[test]
+fn a_flood_of_changes_leaves_those_of_others() {
+    let mut audit = Audit::default();
+    let mut record = |identity: Identity, action| {
+        audit.record(
+            WallTime(7),
+            identity.into(),
+            Action::Resource(ResourceName::new("acme").unwrap(), action),
+        );
+    };
+    record(Identity::Administrator, ResourceAction::Delete);
+    for _ in 0..EVENTS_MAX + 10 {
+        record(Identity::Token(TokenName::new("script").unwrap()), ResourceAction::Update);
+    }
+    let all = audit.page(&AuditQuery { max: u32::MAX, ..AuditQuery::default() });
+    assert_eq!(
+        (all.events.len(), all.events[0].number, all.more),
+        (EVENTS_MAX, EVENTS_MAX as u64 + 11, false)
+    );
+    let oldest = audit.page(&AuditQuery { max: 9, before: Some(14), ..AuditQuery::default() });
+    assert_eq!(oldest.events.iter().map(|event| event.number).collect::<Vec<_>>(), [13, 1]);
+    assert_eq!(minicbor::decode::<Audit>(&minicbor::to_vec(&audit).unwrap()).unwrap(), audit);
+}

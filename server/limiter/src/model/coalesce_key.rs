@@ -1,0 +1,76 @@
+//! The keys by which requests are coalesced.
+
+use std::{fmt, sync::Arc};
+
+use minicbor::{Decode, Decoder, Encode, Encoder};
+
+use super::{BadName, TokenId, name::no_control_characters};
+
+/// Stands between a team's id and the text. No client can send it: it is a control character.
+const SEPARATOR: char = '\n';
+
+/// Identifies requests for the same thing, within their resource: such as `contact/42`, or the id of an event. The same text is another
+/// key for each team. The team is a prefix and not a field, because every permit has room for a key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CoalesceKey(Arc<str>);
+
+impl CoalesceKey {
+    /// The most bytes that a client can give.
+    pub const MAX_BYTES: usize = 256;
+
+    /// Checks a key that a client gives.
+    pub fn new(text: &str) -> Result<CoalesceKey, BadName> {
+        check(text).map(|()| CoalesceKey(text.into()))
+    }
+
+    /// The same text, given by a team.
+    pub(crate) fn of_team(&self, team: TokenId) -> CoalesceKey {
+        CoalesceKey(format!("{}{SEPARATOR}{self}", team.0).into())
+    }
+
+    /// Whose it is.
+    pub(crate) fn team(&self) -> Option<TokenId> {
+        self.0.split_once(SEPARATOR)?.0.parse().ok().map(TokenId)
+    }
+
+    /// The text that the client gave.
+    pub fn as_str(&self) -> &str {
+        given(&self.0)
+    }
+}
+
+fn given(key: &str) -> &str {
+    key.split_once(SEPARATOR).map_or(key, |(_, text)| text)
+}
+
+fn check(text: &str) -> Result<(), BadName> {
+    match text.len() {
+        0 => Err(BadName::Empty),
+        1..=CoalesceKey::MAX_BYTES => no_control_characters(text),
+        length => Err(BadName::TooLong { length, max: CoalesceKey::MAX_BYTES }),
+    }
+}
+
+impl fmt::Display for CoalesceKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl<C> Encode<C> for CoalesceKey {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        e: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.str(&self.0)?.ok()
+    }
+}
+
+impl<'b, C> Decode<'b, C> for CoalesceKey {
+    fn decode(d: &mut Decoder<'b>, _: &mut C) -> Result<Self, minicbor::decode::Error> {
+        let key = d.str()?;
+        check(given(key)).map_err(|e| minicbor::decode::Error::message(e.to_string()))?;
+        Ok(CoalesceKey(key.into()))
+    }
+}

@@ -1,0 +1,123 @@
+//! The tokens of a cluster, and their teams.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use minicbor::{Decode, Decoder, Encode, Encoder};
+
+use super::{Token, TokenId, TokenName};
+
+/// All tokens of the cluster. Copies share them: the whole table is copied for a change, which is rare.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tokens(Arc<TokenTable>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+struct TokenTable {
+    /// The last id given.
+    #[n(0)]
+    created: u64,
+    #[n(1)]
+    by_id: BTreeMap<TokenId, Token>,
+    /// The team of each token that was not the first of its team.
+    #[cbor(n(2), default, skip_if = "BTreeMap::is_empty")]
+    joined: BTreeMap<TokenId, TokenId>,
+    /// The newest token of each of those teams.
+    #[cbor(skip)]
+    newest_by_team: BTreeMap<TokenId, TokenId>,
+    /// All tokens, by the name of their team.
+    #[cbor(skip)]
+    by_team_name: BTreeSet<(TokenName, TokenId)>,
+}
+
+impl TokenTable {
+    fn index_teams(&mut self) {
+        self.newest_by_team = self.joined.iter().map(|(token, team)| (*team, *token)).collect();
+    }
+}
+
+impl Tokens {
+    /// The token of this id, unless it was revoked.
+    pub fn get(&self, id: TokenId) -> Option<&Token> {
+        self.0.by_id.get(&id)
+    }
+
+    /// The team of a token. It keeps its id while it has any token, so a token can be rotated without a loss.
+    pub fn team(&self, id: TokenId) -> TokenId {
+        self.0.joined.get(&id).copied().unwrap_or(id)
+    }
+
+    /// The newest token of a team.
+    pub(crate) fn newest_of(&self, team: TokenId) -> Option<&Token> {
+        self.get(self.0.newest_by_team.get(&team).copied().unwrap_or(team))
+    }
+
+    /// All of them, the oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = (TokenId, &Token)> {
+        self.0.by_id.iter().map(|(id, token)| (*id, token))
+    }
+
+    /// Whether these are the same copy: then nothing has changed.
+    pub fn is_same_copy(&self, other: &Tokens) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// The id of the token of this name.
+    pub fn named(&self, name: &TokenName) -> Option<TokenId> {
+        self.iter().find(|(_, token)| token.name == *name).map(|(id, _)| id)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.by_id.len()
+    }
+
+    pub(crate) fn never_were(&self) -> bool {
+        self.0.created == 0
+    }
+
+    pub(crate) fn insert(&mut self, token: Token) -> TokenId {
+        let name = token.team_name().clone();
+        let mate =
+            self.0.by_team_name.range((name.clone(), TokenId(0))..).next().filter(|(of, _)| *of == name);
+        let team = mate.map(|(_, mate)| self.team(*mate));
+        let table = Arc::make_mut(&mut self.0);
+        table.created += 1;
+        let id = TokenId(table.created);
+        table.by_id.insert(id, token);
+        table.by_team_name.insert((name, id));
+        if let Some(team) = team {
+            table.joined.insert(id, team);
+            table.newest_by_team.insert(team, id);
+        }
+        id
+    }
+
+    pub(crate) fn remove(&mut self, id: TokenId) {
+        let table = Arc::make_mut(&mut self.0);
+        let Some(token) = table.by_id.remove(&id) else { return };
+        table.by_team_name.remove(&(token.team_name().clone(), id));
+        if table.joined.remove(&id).is_some() {
+            table.index_teams();
+        }
+    }
+}
+
+impl<C> Encode<C> for Tokens {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        e: &mut Encoder<W>,
+        ctx: &mut C,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        self.0.encode(e, ctx)
+    }
+}
+
+impl<'b, C> Decode<'b, C> for Tokens {
+    fn decode(d: &mut Decoder<'b>, ctx: &mut C) -> Result<Self, minicbor::decode::Error> {
+        let mut table = TokenTable::decode(d, ctx)?;
+        table.index_teams();
+        table.by_team_name = table.by_id.iter().map(|(id, token)| (token.team_name().clone(), *id)).collect();
+        Ok(Tokens(Arc::new(table)))
+    }
+}

@@ -1,0 +1,67 @@
+//! Which permits the bearer of a token can reach: those of its team, or with `administration` all on its resources. Ids count up, so
+//! anybody can guess them. To the bearer, every other permit is one that has ended and is forgotten.
+
+use tollgate_limiter::{CommandError, HeldSlot, Holder, PermitId, Report, Token, TokenId, seeded_bug};
+
+use super::{Replica, access::Refused};
+
+impl<C> Replica<C> {
+    /// Whether the token may renew and release the permit. One that is not known may be in an entry that is not applied yet.
+    pub(super) fn check_permit(&self, token: &Token, team: TokenId, permit: PermitId) -> Result<(), Refused> {
+        let is_own = seeded_bug!("foreign-permits-are-reached")
+            || token.covers_everything() && token.consumers.is_empty() && self.ignores_teams(token, permit)
+            || self.holder(permit).is_some_and(|holder| self.reaches(token, team, permit, &holder));
+        if is_own { Ok(()) } else { Err(rejected(CommandError::PermitEnded)) }
+    }
+
+    /// Takes the permit of somebody else out of a report. What the vendor answered still counts, as in a report without a permit.
+    pub(super) fn check_report(
+        &self,
+        token: &Token,
+        team: TokenId,
+        report: &mut Report,
+    ) -> Result<(), Refused> {
+        let Some(permit) = report.permit else { return Ok(()) };
+        let limiter = self.machine.limiter();
+        if !limiter.was_granted(permit) && limiter.has_resource(&report.resource) {
+            return Err(rejected(CommandError::PermitNotFound));
+        }
+        let holder = self.holder(permit).or_else(|| limiter.former_holder(&report.resource, permit));
+        if holder.is_some_and(|holder| !self.reaches(token, team, permit, &holder)) {
+            limiter.check_without_permit(report).map_err(rejected)?;
+            report.permit = None;
+        }
+        Ok(())
+    }
+
+    /// Hides which permits of other teams hold slots. That the slots are held is a figure of the resource, which all may read.
+    pub(super) fn hide_foreign_permits(&self, held: &mut [HeldSlot], asked_by: Option<TokenId>) {
+        let Some(id) = asked_by else { return };
+        let limiter = self.machine.limiter();
+        let (token, team) = (limiter.tokens().get(id), limiter.tokens().team(id));
+        let is_shown = |permit: PermitId| {
+            token.is_some_and(|token| self.ignores_teams(token, permit))
+                || limiter.holder(permit).is_some_and(|holder| holder.team == Some(team))
+        };
+        held.iter_mut().filter(|slot| !is_shown(slot.permit)).for_each(HeldSlot::hide_permit);
+    }
+
+    fn reaches(&self, token: &Token, team: TokenId, permit: PermitId, holder: &Holder) -> bool {
+        token.covers(&holder.resource)
+            && token.speaks_for(&holder.consumer)
+            && (holder.team == Some(team) || self.ignores_teams(token, permit))
+    }
+
+    fn ignores_teams(&self, token: &Token, permit: PermitId) -> bool {
+        token.permissions.administration || self.machine.limiter().predates_teams(permit)
+    }
+
+    /// The holder of a permit, also if it was released lately.
+    fn holder(&self, permit: PermitId) -> Option<Holder> {
+        self.machine.limiter().holder(permit).or_else(|| self.releases.holder(permit).cloned())
+    }
+}
+
+fn rejected(error: CommandError) -> Refused {
+    Box::new(Ok(Err(error).into()))
+}

@@ -1,0 +1,94 @@
+//! Converts requests for the audit log, and its events, from and to wire types.
+
+use tollgate_definitions::{
+    message::{Fields, Invalid},
+    text::visible,
+};
+use tollgate_history::audit::{Action, AuditPage, AuditQuery, Event, Identity, ResourceAction};
+use tollgate_limiter::{KeyState, Label, ResourceName};
+use tollgate_proto::v1;
+use tollgate_replica::call::Query;
+
+use super::{
+    plan::timestamp,
+    resource::{PAGE_SIZE, PAGE_SIZE_MAX},
+};
+
+/// Reads the request for a page. The token is the number of the last event of the page before.
+pub fn query(request: &v1::ListAuditEventsRequest) -> Result<Query, Invalid> {
+    let mut fields = Fields::default();
+    let name = Some(&request.name).filter(|name| !name.is_empty());
+    let resource = name.and_then(|name| fields.name("name", ResourceName::new(&visible(name))));
+    let max = match fields.within("page_size", request.page_size.into(), 0..=PAGE_SIZE_MAX.into()) {
+        0 => PAGE_SIZE,
+        stated => stated as u32,
+    };
+    let before = request.page_token.parse().ok();
+    if before.is_none() && !request.page_token.is_empty() {
+        fields.reject("page_token", "must be the next_page_token of an earlier answer");
+    }
+    fields.finish(Some(Query::Audit(AuditQuery { before, max, resource, within: Vec::new() })))
+}
+
+/// The response with a page.
+pub fn response(AuditPage { events, more }: AuditPage) -> v1::ListAuditEventsResponse {
+    let next_page_token =
+        events.last().filter(|_| more).map(|last| last.number.to_string()).unwrap_or_default();
+    v1::ListAuditEventsResponse { events: events.into_iter().map(event).collect(), next_page_token }
+}
+
+fn event(Event { number, at, actor, action }: Event) -> v1::AuditEvent {
+    let (action, target, detail) = match action {
+        Action::Resource(name, action) => {
+            let (action, detail) = of_resource(action);
+            (action, name.to_string(), detail)
+        }
+        Action::CreateToken(name) => ("create_token", name.to_string(), String::new()),
+        Action::RevokeToken(name) => ("revoke_token", name.to_string(), String::new()),
+        Action::AddMember(id, address) => ("add_member", id.to_string(), format!("at {address}")),
+        Action::MoveMember(id, address) => ("move_member", id.to_string(), format!("to {address}")),
+        Action::RemoveMember(id) => ("remove_member", id.to_string(), String::new()),
+        Action::ReplaceMember(old, new) => {
+            ("remove_member", old.to_string(), format!("replaced by node {new}"))
+        }
+        Action::RestoreBackup => ("restore_backup", String::new(), String::new()),
+    };
+    v1::AuditEvent {
+        number,
+        time: Some(timestamp(at)),
+        actor: match actor.identity {
+            Identity::Anonymous => "anonymous".to_owned(),
+            Identity::Administrator => "administrator".to_owned(),
+            Identity::Token(name) => format!("token:{name}"),
+            Identity::Cluster => "cluster".to_owned(),
+        },
+        address: actor.address.to_string(),
+        action: action.to_owned(),
+        target,
+        detail,
+    }
+}
+
+/// The name of the action, and its detail.
+fn of_resource(action: ResourceAction) -> (&'static str, String) {
+    let named = |what: &str, label: Label| (!label.is_empty()).then(|| format!("{what} `{label}`"));
+    let (action, parts) = match action {
+        ResourceAction::Create => ("create_resource", vec![]),
+        ResourceAction::Update => ("update_resource", vec![]),
+        ResourceAction::Delete => ("delete_resource", vec![]),
+        ResourceAction::Pause(key, span, reason) => {
+            let span = span.map(|span| format!("for {span}"));
+            ("pause_resource", vec![named("key", key), span, named("reason", reason)])
+        }
+        ResourceAction::Resume(key) => ("resume_resource", vec![named("key", key)]),
+        ResourceAction::SetKeyState(key, state) => {
+            let state = match state {
+                KeyState::Active => "active",
+                KeyState::Draining => "draining",
+                KeyState::Disabled => "disabled",
+            };
+            ("set_key_state", vec![named("key", key), Some(state.to_owned())])
+        }
+    };
+    (action, parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+}

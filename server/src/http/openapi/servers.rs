@@ -1,0 +1,30 @@
+//! Where the routes are, and how callers identify themselves. Tools that import the document can call nothing without either.
+
+use http::{header::HOST, request::Parts, uri::Authority};
+use serde_json::{Value, json};
+
+use crate::accept::OtherSide;
+
+/// The name of the only security scheme.
+const SCHEME: &str = "token";
+
+/// Adds the address at which the caller has reached this node, and whether the node requires a token.
+pub fn add(document: &mut Value, head: &Parts, requires_tokens: bool) {
+    document["servers"] = json!([{ "url": url(head).as_deref().unwrap_or("/") }]);
+    document["components"]["securitySchemes"] = json!({ SCHEME: {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "The secret that `tollgate token create` prints.",
+    }});
+    document["security"] =
+        if requires_tokens { json!([{ SCHEME: [] }]) } else { json!([{ SCHEME: [] }, {}]) };
+}
+
+/// A proxy that ends TLS says so in a header. Whoever forges that misleads only themself.
+fn url(head: &Parts) -> Option<String> {
+    let named = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
+    let host = head.uri.authority().cloned().or_else(named)?;
+    let is_encrypted = OtherSide::of(&head.extensions).is_some_and(OtherSide::is_encrypted)
+        || head.headers.get("x-forwarded-proto").is_some_and(|protocol| protocol == "https");
+    Some(format!("{}://{host}", if is_encrypted { "https" } else { "http" }))
+}

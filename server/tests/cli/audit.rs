@@ -1,0 +1,42 @@
+//! `tollgate audit`.
+
+use crate::{
+    cluster::{Cluster, eventually},
+    history::route,
+};
+
+const KEYED: &str = r#"
+[[resource]]
+name = "test/audit"
+keys = ["blue", "green"]
+[[resource.limit]]
+name = "slots"
+kind = "concurrency"
+slots = 9
+"#;
+
+#[test]
+fn it_shows_who_changed_what_also_after_a_restart() {
+    let mut cluster = Cluster::start();
+    eventually("nodes that know each other's version", || cluster.tollgate(&["audit"]).code == Some(0));
+    cluster.define(KEYED);
+    for order in
+        ["pause test/audit --key blue --for 1h --reason incident", "resume test/audit", "delete test/audit"]
+    {
+        cluster.tollgate(&[&["resource"][..], &order.split(' ').collect::<Vec<_>>()].concat()).expect(0, "");
+    }
+    cluster.restart();
+
+    let shown = cluster.tollgate(&["audit", "test/audit"]).expect(0, "anonymous from 127.0.0.1");
+    let rows: Vec<_> = shown.stdout.lines().skip(1).collect();
+    let expected = ["delete resource", "resume resource", "key `blue`, for 1", "create resource"];
+    assert!(rows.len() == 4 && rows.iter().zip(expected).all(|(row, said)| row.contains(said)), "{shown:?}");
+    cluster.tollgate(&["audit", "--limit", "1"]).expect(0, "older events");
+
+    let first = cluster.tollgate(&["audit", "test/audit", "--limit", "3", "--output", "json"]).json();
+    assert_eq!(first, route(&cluster, "/v1/audit?name=test/audit&page_size=3"));
+    let token = first["next_page_token"].as_str().unwrap();
+    let rest = route(&cluster, &format!("/v1/audit?name=test/audit&page_token={token}"));
+    assert!(rest["events"][0]["action"] == "create_resource" && rest["next_page_token"].is_null(), "{rest}");
+    assert_eq!(route(&cluster, "/v1/audit?page_token=x")["error"]["fields"][0]["field"], "page_token");
+}

@@ -1,0 +1,75 @@
+//! Teams that share a resource, through every door of every node. The replica's tests have the rules themselves.
+
+use tollgate_client::{
+    Error,
+    v1::{
+        self, Permission, Token, permit_service_client::PermitServiceClient, stream_answer::Answer,
+        stream_call::Call,
+    },
+};
+use tonic::Request;
+
+use crate::{
+    cluster::{create, json},
+    tokens::{cluster, token},
+};
+
+fn with_token<T>(secret: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse().unwrap());
+    request
+}
+
+#[tokio::test]
+async fn no_door_leads_to_the_permits_and_results_of_another_team() {
+    let (cluster, administrator) = cluster().await;
+    let worker = |name| token(name, "acme/crm", &[Permission::Permits, Permission::Reading]);
+    let (red, blue) =
+        (create(&administrator, worker("red")).await, create(&administrator, worker("blue")).await);
+    let mate = create(&administrator, Token { team: "red".to_owned(), ..worker("red-2") }).await;
+    for node in 1..=3 {
+        let address = cluster.address(node);
+        let mut grpc = PermitServiceClient::connect(format!("http://{address}")).await.unwrap();
+        let asked = v1::AcquirePermitRequest {
+            resource: "acme/crm".into(),
+            subject: "jane".into(),
+            ..Default::default()
+        };
+        grpc.acquire_permits(with_token(&mate, v1::AcquirePermitsRequest { requests: vec![asked] }))
+            .await
+            .unwrap();
+        let held =
+            async |secret| cluster.bearer(node, secret).resources().held("acme/crm").await.unwrap().remove(0);
+        let (own, foreign) = (held(&red).await, held(&blue).await);
+        assert_eq!([&*own.subject, &foreign.subject, &foreign.permit_id], ["jane", "", ""]);
+        let id = own.permit_id;
+
+        assert!(matches!(cluster.bearer(node, &blue).renew(&id).await, Err(Error::PermitEnded { .. })));
+        let plain = json(address, &format!("POST /v1/permits/{id}/release"), &blue, "{}").await;
+        assert_eq!(plain["error"]["reason"], "PERMIT_ENDED", "{plain}");
+        let release = Call::Release(v1::ReleasePermitRequest { permit_id: id.clone(), ..Default::default() });
+        let calls = v1::StreamPermitsRequest {
+            calls: vec![v1::StreamCall { id: 1, call: Some(release), timeout: None }],
+            cancelled: vec![],
+        };
+        let mut stream = grpc.stream_permits(with_token(&blue, tokio_stream::iter([calls]))).await.unwrap();
+        let answer = loop {
+            if let Some(answered) = stream.get_mut().message().await.unwrap().unwrap().answers.pop() {
+                break answered.answer;
+            }
+        };
+        assert!(
+            matches!(&answer, Some(Answer::Error(error)) if error.reason == "PERMIT_ENDED"),
+            "{answer:?}"
+        );
+        cluster.bearer(node, &red).release(&id).await.unwrap();
+
+        let look_up = format!(r#"{{"resource": "acme/crm", "coalesce_key": "contact/{node}"}}"#);
+        for (secret, result) in [(&red, "salary"), (&blue, "poison")] {
+            let permit = json(address, "POST /v1/permits", secret, &look_up).await;
+            let release = format!("POST /v1/permits/{}/release", permit["permit_id"].as_str().unwrap());
+            json(address, &release, secret, &format!(r#"{{"result": "{result}", "result_ttl": 600}}"#)).await;
+        }
+        assert_eq!(json(address, "POST /v1/permits", &mate, &look_up).await["result"], "salary");
+    }
+}
