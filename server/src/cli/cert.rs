@@ -41,8 +41,8 @@ enum What {
     Authority,
     /// Creates a node's certificate, for all its ports: node-ID.pem and node-ID.key.
     Node {
-        /// The node's id.
-        id: NodeId,
+        /// The node's id. Leave it out for nodes that get their ids from the cluster: any of them can use node.pem and node.key.
+        id: Option<NodeId>,
         /// The name of the cluster.
         #[arg(long, default_value = "tollgate")]
         cluster: String,
@@ -126,16 +126,20 @@ pub(super) fn create_authority(dir: &Path, name: &str, days: u32) -> Result<Stri
 /// The certificate of a node, by the authority in the same directory.
 pub(super) fn issue_to_node(
     dir: &Path,
-    id: NodeId,
+    id: Option<NodeId>,
     cluster: &str,
     hosts: Vec<String>,
     days: u32,
 ) -> Result<String, Failure> {
-    let names = std::iter::once(peer::name_of(cluster, id)).chain(hosts).collect();
+    let (name, file) = match id {
+        Some(id) => (peer::name_of(cluster, id), format!("node-{id}")),
+        None => (peer::name_of_any(cluster), "node".to_owned()),
+    };
+    let names = std::iter::once(name).chain(hosts).collect();
     let issued = authority(dir)?.issue(names, Usage::Node, Validity::days(clock::wall(), days));
     let issued =
         issued.map_err(|error| Failure::with(Code::Usage, format!("a host is not valid: {error}")))?;
-    write(dir, &format!("node-{id}"), &issued)
+    write(dir, &file, &issued)
 }
 
 fn authority(dir: &Path) -> Result<Authority, Failure> {

@@ -141,7 +141,7 @@ fn check_name(
     let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
     let command = match node {
         Some(node) => format!("tollgate cert node {node} --cluster {cluster} --host …"),
-        None => format!("tollgate cert node 1 --cluster {cluster} --host '{any}' --host …"),
+        None => format!("tollgate cert node --cluster {cluster} --host …"),
     };
     let problem = format!("is for {names}, but other nodes expect {own}: create it with `{command}`");
     Err(TlsError::new(file, problem))

@@ -164,13 +164,12 @@ fn nodes_that_have_founded_apart_say_so() {
 #[test]
 fn three_peers_found_over_tls_and_heal_but_never_found_twice() {
     let mut machines = Machines::new();
-    for certificate in [&["authority"][..], &["node", "1", "--host", "*.tollgate.tollgate"]] {
+    for certificate in [&["authority"][..], &["node", "--host", "localhost"]] {
         let mut command = tollgate();
         command.arg("cert").args(certificate).args(["--dir", &machines.path("")]);
         answer(command).expect(0, "wrote");
     }
-    let [certificate, key, authorities] =
-        ["node-1.pem", "node-1.key", "ca.pem"].map(|file| machines.path(file));
+    let [certificate, key, authorities] = ["node.pem", "node.key", "ca.pem"].map(|file| machines.path(file));
     let tls = format!("certificate={certificate},key={key},authorities={authorities}");
     let peers = [0, 1, 2].map(|machine| machines.address(machine, 1));
     let args = ["--peers", &peers.join(","), "--tls-peer", &tls];

@@ -1,5 +1,6 @@
 //! Nodes without an id: the leader numbers them, and swaps them for the silent member at their address.
 
+use tollgate_history::audit::{Action, AuditQuery, Identity};
 use tollgate_limiter::LogVersion;
 use tollgate_replica::{
     call::{Call, MemberChange, MemberRefusal, ReplicaError, Reply},
@@ -61,6 +62,11 @@ fn nothing_is_removed_until_the_replacement_has_caught_up() {
         assert_eq!(members(&mut cluster), [1, 2, 3, 4], "seed {seed}");
         cluster.start_joiner(4);
         await_swap(&mut cluster, dead, 4);
+        let page = cluster.replica(4).machine().audit().page(&AuditQuery { max: 2, ..AuditQuery::default() });
+        let recorded: Vec<_> =
+            page.events.into_iter().map(|event| (event.actor.identity, event.action)).collect();
+        let expected = [Action::ReplaceMember(dead, 4), Action::AddMember(4, member(dead).peer_address)];
+        assert_eq!(recorded, expected.map(|action| (Identity::Cluster, action)), "seed {seed}");
     });
 }
 

@@ -86,7 +86,7 @@ impl Layout {
         cert::create_authority(&directory, "tollgate dev", cert::AUTHORITY_DAYS)?;
         for id in self.ids() {
             let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-            cert::issue_to_node(&directory, id, CLUSTER, hosts, CERTIFICATE_DAYS)?;
+            cert::issue_to_node(&directory, Some(id), CLUSTER, hosts, CERTIFICATE_DAYS)?;
         }
         Ok(())
     }
