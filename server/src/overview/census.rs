@@ -93,7 +93,9 @@ impl Source {
     }
 
     fn row(&self, name: &ResourceName) -> Box<ResourceOverview> {
-        let usage = self.resources.usage(name, SCOPE_VALUES as usize, HELD_MAX);
+        let mut usage = self.resources.usage(name, SCOPE_VALUES as usize, HELD_MAX);
+        // All teams get the same row.
+        usage.iter_mut().flat_map(|usage| &mut usage.held).for_each(|slot| slot.hide_permit());
         let mut usage = usage.map(usage::figures).unwrap_or_default();
         usage.storage_full = self.storage_full;
         if let Some(queue) = self.queues.get(name) {

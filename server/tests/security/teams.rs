@@ -43,6 +43,8 @@ async fn no_door_leads_to_the_permits_and_results_of_another_team() {
         let (own, foreign) = (held(&red).await, held(&blue).await);
         assert_eq!([&*own.subject, &foreign.subject, &foreign.permit_id], ["jane", "", ""]);
         let id = own.permit_id;
+        let overview = json(address, "GET /v1/overview", &blue, "").await.to_string();
+        assert!(overview.contains("acme/crm") && !overview.contains(&id), "{overview}");
 
         assert!(matches!(cluster.bearer(node, &blue).renew(&id).await, Err(Error::PermitEnded { .. })));
         let plain = json(address, &format!("POST /v1/permits/{id}/release"), &blue, "{}").await;
