@@ -11,6 +11,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
+use tollgate_client::v1::{ProxyUpstream, ReportProxyRequest};
 use tracing::debug;
 
 pub use self::{
@@ -27,8 +28,7 @@ const REFRESHES_MAX: usize = 64;
 impl Proxy {
     /// Keeps definitions and secrets current, and tells the cluster how the proxy at `address` fares. It never returns.
     pub async fn maintain(&self, address: String) {
-        debug!(address, "the proxy is maintained");
-        self.keep_current().await;
+        tokio::join!(self.keep_current(), self.keep_reporting(address));
     }
 
     async fn keep_current(&self) {
@@ -41,6 +41,31 @@ impl Proxy {
                 self.context.metrics.cache_bytes.set(bytes as i64);
             }
             sleep(REFRESH_EVERY).await;
+        }
+    }
+
+    async fn keep_reporting(&self, address: String) {
+        let client = self.context.client.clone().with_deadline(REFRESH_EVERY);
+        let mut since = Instant::now();
+        loop {
+            sleep(REFRESH_EVERY).await;
+            let period = std::mem::replace(&mut since, Instant::now()).elapsed().try_into().ok();
+            let upstreams = self.upstreams.values().map(|upstream| {
+                let (backlog, (calls, cached)) = (upstream.waiters.backlog(), upstream.counts.take_recent());
+                let (waiting, longest_wait) = (backlog.waiting, backlog.longest_wait.try_into().ok());
+                ProxyUpstream {
+                    resource: upstream.resource().to_owned(),
+                    calls,
+                    cached,
+                    waiting,
+                    longest_wait,
+                }
+            });
+            let report =
+                ReportProxyRequest { address: address.clone(), period, upstreams: upstreams.collect() };
+            if let Err(error) = client.report_proxy(report).await {
+                debug!(%error, "the cluster did not take the proxy's report");
+            }
         }
     }
 }
