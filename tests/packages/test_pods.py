@@ -76,9 +76,9 @@ def test_three_pods_lose_their_disks_one_by_one_and_heal(kubernetes: ControlPlan
 def test_pods_with_tls_and_tokens_heal_restart_and_scale(kubernetes: ControlPlane, scratch: Path) -> None:
     tollgate, pki = os.environ["STATIC"], scratch / "pki"
     run(tollgate, "cert", "authority", "--dir", pki)
-    hosts = ("*.tollgate.tollgate", f"*.acme-tollgate-peers.{DOMAIN}", SERVICE)
-    run(tollgate, "cert", "node", "1", *(f"--host={host}" for host in hosts), "--dir", pki)
-    files = {"tls.crt": "node-1.pem", "tls.key": "node-1.key", "ca.crt": "ca.pem"}
+    hosts = (f"*.acme-tollgate-peers.{DOMAIN}", SERVICE)
+    run(tollgate, "cert", "node", *(f"--host={host}" for host in hosts), "--dir", pki)
+    files = {"tls.crt": "node.pem", "tls.key": "node.key", "ca.crt": "ca.pem"}
     kubernetes.create_secret("tls", {key: (pki / file).read_text() for key, file in files.items()})
     kubernetes.create_secret("administrator", {"token": secrets.token_hex(32)})
     values: Json = {"tls": {"secret": "tls"}, "tokens": {"administratorSecret": "administrator"}, "drainSeconds": 1}
