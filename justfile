@@ -39,6 +39,11 @@ e2e *ARGS:
 dist *ARGS:
     tools/dist/run {{ ARGS }}
 
+# Checks for minutes that 200 careless workers get 98 % of a vendor's rate through two proxies, while the leader and a proxy are killed
+e2e-proxy:
+    [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
+    TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -s test_workers.py
+
 # Runs what CI runs
 ci:
     bash .ci/run
@@ -71,6 +76,11 @@ bench *ARGS:
 # CPU time per permit on the ordered thread and the other threads, and the resulting throughput for 2 to 16 cores
 bench-cores *ARGS:
     {{ quote(just_executable()) }} bench --cores {{ ARGS }}
+
+# Throughput and added latency of the proxy, compared with nginx's proxy_pass; needs nginx and h2load
+bench-proxy *ARGS:
+    [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
+    python3 tools/bench/scripts/proxy.py {{ ARGS }}
 
 # Cost of one wake-up with up to 100,000 waiting requests, and memory per request
 bench-queue *ARGS:
@@ -132,6 +142,7 @@ nightly:
     just torture 30
     just e2e
     tests/packages/cargo-install
+    just e2e-proxy
     cargo clippy --package tollgate-server --no-default-features -- --deny warnings
     RUSTDOCFLAGS="--deny warnings" cargo doc --workspace --no-deps
 

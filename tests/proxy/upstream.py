@@ -1,0 +1,73 @@
+"""A vendor behind a proxy, and what the cluster counts of the calls to it."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TypeVar
+
+from processes import Cluster, eventually
+from vendors.vendor import Vendor
+
+T = TypeVar("T")
+
+# A permit is released right after its answer, so the counts need not be awaited for long.
+SETTLED_WITHIN_S = 15
+
+
+@dataclass(frozen=True)
+class Upstream:
+    cluster: Cluster
+    resource: str
+    vendor: Vendor
+    url: str
+    """The base URL for an SDK."""
+
+    def counts(self) -> dict[str, int]:
+        used = self.cluster.used(self.resource)
+        return {name.removeprefix("count-"): amount for name, amount in used.items() if name.startswith("count-")}
+
+    @contextmanager
+    def counting(self, **expected: int) -> Iterator[None]:
+        """Asserts that the block adds exactly this to the counters, and that the vendor has no complaint."""
+        before = self.counts()
+
+        def added() -> dict[str, int]:
+            return {name: amount - before[name] for name, amount in self.counts().items() if amount != before[name]}
+
+        self.vendor.complaints.clear()
+        yield
+        assert self.vendor.complaints == []
+        eventually(lambda: added() == expected, SETTLED_WITHIN_S)
+        assert added() == expected
+
+
+@contextmanager
+def proxied(
+    cluster: Cluster, resource: str, vendor: Vendor, definition: str, counters: Mapping[str, str], tls: bool = False
+) -> Iterator[Upstream]:
+    """`counters` are names, and the line that selects what each counts. `calls` counts all."""
+    for name, selection in {"calls": "", **counters}.items():
+        definition += window(f"count-{name}", 1_000_000_000, "24h") + selection
+    cluster.define(resource, definition)
+    with vendor.serving():
+        proxy = cluster.proxy({resource: vendor.origin}, tls)
+        yield Upstream(cluster, resource, vendor, f"{proxy.url}/{resource}")
+        proxy.process.kill()
+
+
+def window(name: str, amount: int, period: str) -> str:
+    return f'\n[[resource.limit]]\nname = "{name}"\nkind = "sliding_window"\namount = {amount}\nperiod = "{period}"\n'
+
+
+def operations(**by_counter: str) -> dict[str, str]:
+    return {counter: f'operations = ["{operation}"]' for counter, operation in by_counter.items()}
+
+
+def dimensions(*names: str) -> dict[str, str]:
+    return {name: f'dimension = "{name}"' for name in names}
+
+
+def at_once(call: Callable[[str], T], arguments: Sequence[str]) -> list[T]:
+    with ThreadPoolExecutor(len(arguments)) as threads:
+        return list(threads.map(call, arguments))

@@ -1,0 +1,128 @@
+"""What all vendors have in common: a server, exact windows, and checks of every call."""
+
+import asyncio
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+TOKEN = "the-vendors-secret"
+
+# Every byte value, and more than a proxy would keep in memory.
+FILE = bytes(range(256)) * 12_000
+
+
+class Window:
+    """Allows `amount` calls in any `period_s`. A call counts when it arrives, and a refused one does not count."""
+
+    def __init__(self, amount: int, period_s: float) -> None:
+        self.amount, self.period_s = amount, period_s
+        self.arrivals: deque[float] = deque()
+
+    def left(self) -> int:
+        while self.arrivals and self.arrivals[0] < time.monotonic() - self.period_s:
+            self.arrivals.popleft()
+        return self.amount - len(self.arrivals)
+
+    def admit(self) -> bool:
+        if self.left() == 0:
+            return False
+        self.arrivals.append(time.monotonic())
+        return True
+
+
+class Vendor:
+    """Has two origins: that of its API, and another for files, to which callers go without the proxy."""
+
+    credential = f"Bearer {TOKEN}"
+
+    def __init__(self) -> None:
+        self.origin = self.file_origin = ""
+        self.complaints: list[str] = []
+        """Calls beyond a limit, and calls that the proxy has damaged. SDKs retry, so their callers might not notice."""
+        self.uploads: list[bytes] = []
+        self.go_on = threading.Event()
+        """A stream stops after its first text until this is set. So a proxy that collects it first never delivers it."""
+
+    def routes(self) -> list[web.RouteDef]:
+        raise NotImplementedError
+
+    async def limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Answers with the handler if the limits allow the call."""
+        raise NotImplementedError
+
+    def refuse(self, request: web.Request, body: object, status: int = 429) -> web.Response:
+        self.complaints.append(f"beyond a limit: {request.method} {request.path}")
+        return web.json_response(body, status=status, headers={"retry-after": "1"})
+
+    @contextmanager
+    def serving(self) -> Iterator[None]:
+        api = web.Application(middlewares=[self._check], client_max_size=4 * len(FILE))
+        api.add_routes(self.routes())
+        files = web.Application(client_max_size=4 * len(FILE))
+        files.add_routes([web.route("*", "/{name:.*}", self._file)])
+        runners = [web.AppRunner(application, shutdown_timeout=0.1) for application in (api, files)]
+        loop = asyncio.new_event_loop()
+        for runner in runners:
+            loop.run_until_complete(runner.setup())
+            loop.run_until_complete(web.TCPSite(runner, "127.0.0.1", 0, backlog=1024).start())
+        self.origin, self.file_origin = (f"http://127.0.0.1:{runner.addresses[0][1]}" for runner in runners)
+        thread = threading.Thread(target=loop.run_forever)
+        thread.start()
+        try:
+            yield
+        finally:
+            for runner in runners:
+                asyncio.run_coroutine_threadsafe(runner.cleanup(), loop).result()
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.close()
+
+    async def upload(self, request: web.Request) -> None:
+        """Keeps the field `file` of a multipart form."""
+        field = (await request.post())["file"]
+        assert isinstance(field, web.FileField)
+        self.uploads.append(field.file.read())
+
+    async def stream(self, request: web.Request, first: list[str], rest: list[str] | None) -> web.StreamResponse:
+        """Server-sent events. Without `rest`, the connection breaks after the first ones."""
+        response = web.StreamResponse(headers={"content-type": "text/event-stream"})
+        await response.prepare(request)
+        await response.write("".join(first).encode())
+        while not self.go_on.is_set():  # noqa: ASYNC110, because another thread sets it
+            await asyncio.sleep(0.01)
+        self.go_on.clear()
+        if rest is None:
+            assert request.transport
+            request.transport.abort()
+            return response
+        # Networks split events anywhere, also inside of a number.
+        data = "".join(rest).encode()
+        for at in range(0, len(data), 23):
+            await response.write(data[at : at + 23])
+            await asyncio.sleep(0.001)
+        return response
+
+    @web.middleware
+    async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        faults = [f"header {header}" for header in request.headers if header.lower().startswith("tollgate-")]
+        faults += [f"host {request.host}"] if f"http://{request.host}" != self.origin else []
+        faults += ["credential"] if request.headers.getall("authorization", []) != [self.credential] else []
+        faults += ["path"] if request.match_info.http_exception else []
+        if faults:
+            self.complaints.append(f"wrong {', '.join(faults)}: {request.method} {request.raw_path}")
+            return web.Response(status=400)
+        response = await self.limit(request, handler)
+        if isinstance(response, web.Response) and response.body and "gzip" in request.headers.get("accept-encoding", ""):
+            response.enable_compression(web.ContentCoding.gzip)
+        return response
+
+    async def _file(self, request: web.Request) -> web.Response:
+        if request.method == "GET":
+            return web.Response(body=FILE)
+        self.uploads.append(await request.read())
+        return web.json_response({"state": "uploaded"})

@@ -1,0 +1,164 @@
+"""Compares `tollgate proxy` with nginx's proxy_pass in front of the same server, and prints Markdown.
+
+Each may use one core, and so has one worker. Each keeps its connections to the server. Tollgate gets its permits
+from three fresh nodes on this machine. TOLLGATE names the binary [target/release/tollgate].
+"""
+
+import argparse
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import h2load
+import machine
+from cluster import TARGET, Cluster, Server
+from figures import InvalidRun, Ratio, print_head, print_row, take_turns, verdict
+from machine import run, stopping
+
+NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+CONNECTIONS = 256
+
+# Far from its limits, the proxy takes one permit for many calls. With slots, or near a limit, each call needs its own.
+RESOURCES = {"bench/window": "through Tollgate", "bench/slots": "through Tollgate, a permit for each"}
+DAILY = '{ name = "daily", kind = "sliding_window", amount = 1_000_000_000_000, period = "24h" }'
+DEFINITIONS = f"""
+[[resource]]
+name = "bench/window"
+limit = [{DAILY}]
+
+[[resource]]
+name = "bench/slots"
+limit = [{DAILY}, {{ name = "concurrent", kind = "concurrency", slots = 10_000 }}]
+"""
+
+# A POST, because the proxy would merge equal GETs into one call.
+REQUEST = '{"properties": {"email": "jane@acme.example"}}'
+SERVER = f'location / {{ default_type application/json; return 200 \'{{"id": "{"1" * 1000}"}}\'; }}'
+PROXY_PASS = 'location / { proxy_pass http://vendor; proxy_http_version 1.1; proxy_set_header Connection ""; }'
+NGINX_CONFIG = """
+daemon off; worker_processes 1; pid nginx-{port}.pid; error_log stderr;
+events {{ worker_connections 1000; }}
+http {{
+    access_log off; keepalive_requests 1000000000;
+    client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
+    upstream vendor {{ server 127.0.0.1:{vendor}; keepalive {connections}; keepalive_requests 1000000000; }}
+    server {{ listen 127.0.0.1:{port}; {location} }}
+}}
+"""
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", metavar="N", type=int, default=8, help="seconds of load for each side and row [8]")
+    parser.add_argument("--data-dir", metavar="DIR", type=Path, default=TARGET / "bench", help="on the disk to measure")
+    parser.add_argument("--base-port", metavar="PORT", type=int, default=17_600, help="the first port of the nodes [17600]")
+    args = parser.parse_args()
+    if args.rounds < 1:
+        parser.error("--rounds must be at least 1")
+    if not h2load.PROGRAM or not NGINX:
+        raise InvalidRun("nginx is not installed (Debian: nginx-light)" if h2load.PROGRAM else h2load.MISSING)
+    binary = Path(os.environ.get("TOLLGATE") or TARGET / "release/tollgate").resolve()
+    directory = args.data_dir.resolve() / "proxy"
+    directory.mkdir(parents=True, exist_ok=True)
+    # The server takes the port of the proxy that `tollgate dev` would start for real vendors.
+    vendor, plain, own = (args.base_port + offset for offset in (5, 51, 52))
+
+    print(machine.describe(binary), end="\n\n")
+    with (
+        nginx(directory, vendor, vendor, SERVER, core=0) as direct,
+        Server(binary, directory / "nodes", args.base_port).start() as cluster,
+        nginx(directory, plain, vendor, PROXY_PASS, core=-1) as through_nginx,
+        tollgate(cluster, own, vendor) as through_tollgate,
+    ):
+        compare(cluster, directory, direct, through_nginx, through_tollgate, args.rounds)
+    return 0
+
+
+def compare(cluster: Cluster, directory: Path, direct: str, plain: str, own: str, rounds: int) -> None:
+    """The addresses are those of the server, of nginx and of Tollgate."""
+    urls = [f"http://{address}/contacts" for address in (direct, plain, *(f"{own}/{resource}" for resource in RESOURCES))]
+    loaded = take_turns([partial(load, directory, url, CONNECTIONS) for url in urls], rounds)
+    alone = take_turns([partial(load, directory, url, 1) for url in urls], rounds)
+    for resource, many, one in zip(RESOURCES, loaded[2:], alone[2:], strict=True):
+        limits = cluster.command("resource", "usage", resource)["limits"]
+        counted = next(limit["counters"][0]["used"] for limit in limits if limit["limit"] == "daily")
+        if counted < (answered := sum(map(len, many + one))):
+            raise InvalidRun(f"{resource}: the proxy answered {answered} calls, but the cluster counted only {counted}")
+
+    rates = [[len(calls) for calls in side] for side in loaded]
+    times = [[median(calls) for calls in side] for side in alone]
+    print_head("calls go", f"a second, {CONNECTIONS} connections", "of nginx", "median, one connection", "added", "targets")
+    for index, name in enumerate(["directly", "through nginx", *RESOURCES.values()]):
+        ratio = Ratio.of(rates[index], rates[1])
+        added = median(through - without for through, without in zip(times[index], times[0], strict=True))
+        targets = f"half: {verdict(ratio.median >= 0.5)}; under 1 ms: {verdict(added < 1)}" if index > 1 else ""
+        print_row(name, f"{median(rates[index]):,.0f}", ratio, f"{median(times[index]):.2f} ms", f"{added:.2f} ms", targets)
+    print(
+        f"\nA permit waits for two of three nodes' disks. One sync takes {1000 * machine.fsync_seconds(directory):.2f} ms here."
+    )
+
+
+def load(directory: Path, url: str, connections: int) -> list[float]:
+    """Calls over HTTP/1.1 for one second. Returns the milliseconds of each call."""
+    body, log = directory / "request.json", directory / "calls.tsv"
+    body.write_text(REQUEST)
+    log.unlink(missing_ok=True)
+    h2load.succeeded(run(h2load.PROGRAM, "--h1", "-c", connections, "-D", 1, "-d", body, f"--log-file={log}", url))
+    return [int(line.split()[2]) / 1000 for line in log.read_text().splitlines()]
+
+
+@contextmanager
+def nginx(directory: Path, port: int, vendor: int, location: str, core: int) -> Iterator[str]:
+    config = directory / f"nginx-{port}.conf"
+    config.write_text(NGINX_CONFIG.format(port=port, vendor=vendor, location=location, connections=CONNECTIONS))
+    with on_one_core(core, [str(NGINX), "-p", str(directory), "-c", str(config)]):
+        await_answer(port, "/")
+        yield f"127.0.0.1:{port}"
+
+
+@contextmanager
+def tollgate(cluster: Cluster, port: int, vendor: int) -> Iterator[str]:
+    definitions = cluster.server.data_dir / "proxy.toml"
+    definitions.write_text(DEFINITIONS)
+    cluster.command("resource", "apply", "-f", definitions)
+    nodes = cluster.leader()["client_address"]
+    command = [str(cluster.server.binary), "proxy", *(f"{resource}=http://127.0.0.1:{vendor}" for resource in RESOURCES)]
+    command += [f"--listen=127.0.0.1:{port}", f"--listen-http=127.0.0.1:{port + 1}", f"--nodes={nodes}"]
+    with on_one_core(-1, [*command, "--allow-private", "--log-level=warn"]):
+        await_answer(port + 1, "/readyz")
+        yield f"127.0.0.1:{port}"
+
+
+def on_one_core(index: int, command: list[str]) -> AbstractContextManager[object]:
+    """`index` counts the cores that this process may use. Linux only."""
+    core = sorted(os.sched_getaffinity(0))[index]
+    return stopping(subprocess.Popen(command, preexec_fn=lambda: os.sched_setaffinity(0, {core})))
+
+
+def await_answer(port: int, path: str) -> None:
+    for _ in range(600):
+        try:
+            h2load.http(f"127.0.0.1:{port}", path)
+            return
+        except (OSError, InvalidRun):
+            time.sleep(0.05)
+    raise InvalidRun(f"nothing answers {path} on port {port}")
+
+
+if __name__ == "__main__":
+    # Exit by an exception, so that the servers are stopped.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        sys.exit(main())
+    except (InvalidRun, OSError) as error:
+        sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)
