@@ -4,6 +4,7 @@
 //! The routes make calls of the gRPC services ([`rpc`]), and so have the same checks, deadlines and metrics. Web pages of other
 //! sites are kept out ([`browser`]).
 
+mod aside;
 mod browser;
 mod connect;
 mod dashboard;
@@ -85,7 +86,7 @@ pub fn services(node: Node) -> Services {
         .service(routes);
     let web = service_fn(move |request: Request<Body>| {
         let answered = web.clone().oneshot(request);
-        async move { Ok(answered.await?.map(Body::new)) }
+        async move { Ok(aside::compressed(answered.await?.map(Body::new)).await) }
     });
     Services { node, grpc, web: BoxCloneSyncService::new(web) }
 }

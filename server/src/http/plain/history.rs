@@ -2,12 +2,13 @@
 
 use tollgate_presentation::json as shown;
 
-use super::{PlainResult, json_aside, request::PlainRequest};
+use super::{PlainResult, request::PlainRequest};
+use crate::http::aside;
 
 /// The history of a period.
 pub async fn history(asked: PlainRequest) -> PlainResult {
     let history = asked.call("HistoryService/GetHistory").await?;
-    json_aside(move || shown::history(&history)).await
+    Ok(aside::json(move || shown::history(&history)).await)
 }
 
 /// A page of the audit log.

@@ -17,8 +17,6 @@ use axum::{
 };
 use http::{HeaderValue, StatusCode, header::CONTENT_TYPE};
 use serde_json::Value;
-use tokio::task::spawn_blocking;
-use tonic::Status;
 
 pub use self::{
     error::Error,
@@ -66,10 +64,4 @@ pub async fn no_such_method(request: Request) -> Error {
 pub fn json(status: StatusCode, value: &Value) -> Response {
     let kind = HeaderValue::from_static("application/json");
     (status, [(CONTENT_TYPE, kind)], value.to_string()).into_response()
-}
-
-/// A large response of JSON. Another thread writes it, because this one also serves requests for permits.
-async fn json_aside(value: impl FnOnce() -> Value + Send + 'static) -> PlainResult {
-    let written = spawn_blocking(move || json(StatusCode::OK, &value())).await;
-    written.map_err(|error| Status::internal(error.to_string()).into())
 }

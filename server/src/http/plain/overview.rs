@@ -3,12 +3,13 @@
 use http::StatusCode;
 use tollgate_presentation::json as shown;
 
-use super::{PlainResult, json as respond, json_aside, request::PlainRequest};
+use super::{PlainResult, json as respond, request::PlainRequest};
+use crate::http::aside;
 
 /// A page of resources, those first that need attention.
 pub async fn overview(asked: PlainRequest) -> PlainResult {
     let overview = asked.call("OverviewService/GetOverview").await?;
-    json_aside(move || shown::overview(&overview)).await
+    Ok(aside::json(move || shown::overview(&overview)).await)
 }
 
 /// The members and their health.

@@ -1,0 +1,36 @@
+//! Large responses are written and compressed on a thread for blocking work, because connection threads also serve permits.
+
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::StatusCode;
+use http_body_util::{BodyExt, Full};
+use serde_json::Value;
+use tokio::{runtime::Handle, task::spawn_blocking};
+use tonic::body::Body;
+
+use super::plain;
+
+/// Marks a response whose whole body is in memory, so that reading it never waits.
+#[derive(Clone)]
+struct Large;
+
+/// A large response of JSON.
+pub async fn json(value: impl FnOnce() -> Value + Send + 'static) -> Response {
+    let Ok(mut response) = spawn_blocking(move || plain::json(StatusCode::OK, &value())).await else {
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+    response.extensions_mut().insert(Large);
+    response
+}
+
+/// The same response. A body is compressed while it is read, so that of a large response is read here.
+pub async fn compressed(response: http::Response<Body>) -> http::Response<Body> {
+    if response.extensions().get::<Large>().is_none() {
+        return response;
+    }
+    let (head, body) = response.into_parts();
+    match spawn_blocking(move || Handle::current().block_on(body.collect())).await {
+        Ok(Ok(body)) => http::Response::from_parts(head, Body::new(Full::<Bytes>::new(body.to_bytes()))),
+        _ => StatusCode::INTERNAL_SERVER_ERROR.into_response().map(Body::new),
+    }
+}
