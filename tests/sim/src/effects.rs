@@ -164,6 +164,9 @@ impl World {
     /// A parcel arrives, unless the nodes would have refused to talk: then the one that does not belong to the cluster any
     /// more hears of it, and ends, as its transport would make it end.
     pub(super) fn arrive(&mut self, from: NodeId, to: NodeId, parcel: PeerMessage) {
+        if self.process(to).is_none() {
+            self.call_at_place(from, to);
+        }
         if !self.knows(to, from) {
             return self.expel(from);
         }

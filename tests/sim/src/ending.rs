@@ -55,6 +55,9 @@ impl World {
         let standings = self.standings();
         let are_alike =
             standings.windows(2).all(|two| (two[0].index, two[0].digest) == (two[1].index, two[1].digest));
-        are_alike && standings.len() == self.members().by_id.len() && self.leader().is_some()
+        are_alike
+            && self.are_all_admitted()
+            && standings.len() == self.members().by_id.len()
+            && self.leader().is_some()
     }
 }

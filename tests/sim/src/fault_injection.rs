@@ -55,6 +55,8 @@ impl World {
                 }
             }
             Fault::LowDisk { whom, lasts } => self.fill_disk(whom, lasts),
+            Fault::WipeDisk { whom } if self.scenario.begins_without_ids => self.wipe_member(whom),
+            Fault::WipeMajority { down } => self.wipe_majority(down),
             Fault::WipeDisk { whom } => self.lose(whom, Loss::Disk),
             Fault::RotDisk { whom } => self.lose(whom, Loss::Bit),
             Fault::LoseLog { whom } => self.lose(whom, Loss::Log),
@@ -73,6 +75,7 @@ impl World {
                 self.sever(Target::Leader, lasts, true, true, "isolation");
                 self.usurped = self.leader().map(|leader| (leader, self.after(lasts)));
             }
+            Fault::Grow if self.scenario.begins_without_ids => self.add_place(),
             Fault::Grow => self.grow(),
             Fault::Shrink { whom } => self.shrink(whom),
             Fault::RollingRestart { pause } => self.restart_all(pause),
@@ -131,7 +134,9 @@ impl World {
     }
 
     pub(super) fn cut_off(&mut self, id: NodeId, until: Nanos, from: bool, to: bool) {
-        for other in self.nodes.keys().copied().filter(|other| *other != id) {
+        for other in
+            self.nodes.keys().copied().chain(self.newcomers.on_network()).filter(|other| *other != id)
+        {
             if from {
                 self.network.cut(id, other, until);
             }
@@ -158,7 +163,7 @@ impl World {
 
     /// Whether a node may lose what it had. One at a time, and never while another is down: together they could be a quorum, and nothing
     /// survives the loss of one.
-    fn may_lose(&self) -> bool {
+    pub(super) fn may_lose(&self) -> bool {
         let members = self.members();
         let are_well = members.by_id.keys().all(|id| self.nodes.get(id).is_some_and(is_well));
         let are_known = self.nodes.values().filter_map(|node| node.running.as_ref()).all(|running| {

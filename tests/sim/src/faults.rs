@@ -106,6 +106,11 @@ pub enum Fault {
         /// Whose.
         whom: Target,
     },
+    /// All founders but one lose their disks. Only where nodes begin without ids, and nothing has to heal.
+    WipeMajority {
+        /// How long the last one is away.
+        down: u64,
+    },
     /// A bit flips in the middle of the log; the process is killed, does not start again, and is replaced.
     RotDisk {
         /// Whose.
@@ -252,6 +257,28 @@ pub fn draw_hurries(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
         PlannedFault { at_ms: random.between(GRACE_MS, end_ms - 1), fault }
     };
     (0..count).map(|_| draw_one()).collect()
+}
+
+/// Adapts the faults to a cluster whose nodes begin without ids: no operator changes the members, and more disks are wiped.
+pub fn adapt_to_newcomers(planned: &mut Vec<PlannedFault>, seed: u64, end_ms: u64, must_heal: bool) {
+    use Fault::{AddNobody, LoseLog, RemoveOther, RotDisk, Shrink};
+    planned.retain(|planned| {
+        !matches!(
+            planned.fault,
+            AddNobody { .. } | LoseLog { .. } | RemoveOther { .. } | RotDisk { .. } | Shrink { .. }
+        )
+    });
+    let mut random = Random::new(seed, "wipes");
+    for _ in 0..random.between(2, 8) {
+        let whom = if random.chance(400) { Target::Leader } else { Target::Follower(random.below(16)) };
+        let fault = if random.chance(300) { Fault::Grow } else { Fault::WipeDisk { whom } };
+        planned.push(PlannedFault { at_ms: random.between(GRACE_MS, end_ms - 1), fault });
+    }
+    if !must_heal && random.chance(500) {
+        let fault = Fault::WipeMajority { down: random.between(0, 8_000) };
+        planned.push(PlannedFault { at_ms: random.between(end_ms / 2, end_ms - 1), fault });
+    }
+    planned.sort_by_key(|planned| planned.at_ms);
 }
 
 /// Kinds that are drawn by their number.

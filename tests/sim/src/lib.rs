@@ -6,6 +6,7 @@
 //! * [`world`]: the scheduler. It takes one thing after another from its [`event_queue`]; [`calls`], [`effects`], [`fault_injection`],
 //!   [`crashes`], [`healing`], [`handovers`] and [`process_lifecycle`] say what becomes of it; [`observations`] records it. Beneath it are [`network`],
 //!   [`disk`] and [`clock`]; a [`node`] puts them around a replica, whose [`applied_entries`] is recorded.
+//! * [`newcomers`]: runs in which nodes begin without ids, and replace those that are wiped.
 //! * [`client`] and [`operator`]: who asks.
 //! * [`run`]: a scenario run and judged by the checkers of [`check`]; [`service`] checks the cluster after healing; [`minimise`] shortens those that fail, and
 //!   [`regressions`] keeps them. [`coverage`] counts what happened, so that nobody mistakes a workload that never reaches a
@@ -36,6 +37,7 @@ pub mod history;
 pub mod memory_store;
 pub mod minimise;
 pub mod network;
+mod newcomers;
 pub mod node;
 mod observations;
 pub mod operator;

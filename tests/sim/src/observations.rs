@@ -27,7 +27,8 @@ impl World {
         running.was_serving = is_serving;
         let term = running.replica.status().term;
         let leads_in = running.replica.leads_in();
-        let nobody = voters.into_iter().find(|voter| !self.nodes.contains_key(voter));
+        let nobody =
+            voters.iter().find(|voter| **voter > self.scenario.voters && !self.nodes.contains_key(voter));
         for entry in applied {
             self.trace.fold(&[now.0, 4, id, entry.index, entry.digest]);
             self.trace.tell(now, || format!("node {id} applies {}", summary(&entry)));
@@ -41,6 +42,9 @@ impl World {
                 "membership",
                 format!("to node {id} member {nobody} votes, which has never acknowledged anything"),
             );
+        }
+        if let Some(members) = changed.as_ref().filter(|_| self.scenario.begins_without_ids) {
+            self.check_replacements(members, &voters);
         }
         if let Some(members) = changed.filter(|_| leads_in.is_some())
             && self.network.is_cut_among(now, |id| members.by_id.contains_key(&id))
@@ -56,6 +60,9 @@ impl World {
             self.coverage.hit("election won");
             self.trace.tell(now, || format!("node {id} leads in term {term}"));
             self.succeed(term);
+            if !self.newcomers.is_founded {
+                self.begin_asking();
+            }
         }
         if leads_in.is_some_and(|term| self.history.lead(id, term)) {
             self.interrupt_election(id);

@@ -24,6 +24,9 @@ const HEALED_AT_MS: u64 = 35_000;
 /// In liveness mode, how long before the end clients ask for nothing new.
 pub const QUIET_MS: u64 = 8_000;
 
+/// From this seed on, some runs begin without ids. The seeds before it are those at which most seeded bugs are caught.
+pub const WITHOUT_IDS_FROM: u64 = 200;
+
 /// What is run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
@@ -56,6 +59,9 @@ pub struct Scenario {
     /// The nodes begin with a [released version](Scenario::oldest_rules), and are upgraded when they restart.
     #[serde(default)]
     pub begins_outdated: bool,
+    /// The nodes begin with empty disks and a list of peers, and nobody changes the members for them.
+    #[serde(default)]
+    pub begins_without_ids: bool,
     /// Workers that all call one account, the last of the resources.
     #[serde(default)]
     pub fleet: Option<Fleet>,
@@ -90,11 +96,12 @@ impl Scenario {
         let healed_at_ms = is_live.then_some(HEALED_AT_MS);
         let faults_end_ms = healed_at_ms.unwrap_or(LASTS_MS);
         let resources: Vec<_> = (0..random.between(1, 3)).map(|_| random.seed()).collect();
-        let begins_outdated = Random::new(seed, "versions").chance(300);
+        let begins_without_ids = seed >= WITHOUT_IDS_FROM && Random::new(seed, "ids").chance(300);
+        let begins_outdated = !begins_without_ids && Random::new(seed, "versions").chance(300);
         // Version 0.1.0 takes what vendors say in another way.
         let fleet = Fleet::draw(seed).filter(|_| !begins_outdated);
         let drift_max = DRIFT_PPM_MAX as i64;
-        Scenario {
+        let mut scenario = Scenario {
             seed,
             voters: *random.pick(&[3, 3, 3, 3, 3, 3, 1, 4, 5]),
             lasts_ms: LASTS_MS,
@@ -109,11 +116,16 @@ impl Scenario {
             handovers: healed_at_ms.map(|at_ms| handovers::draw(seed, at_ms)).unwrap_or_default(),
             steady: (0..random.between(1, 2)).map(|_| random.seed()).collect(),
             begins_outdated,
+            begins_without_ids,
             fleet,
             // Version 0.1.0 knows no tokens.
             tenants: if begins_outdated { vec![] } else { draw_tenants(seed) },
             resources,
+        };
+        if begins_without_ids {
+            faults::adapt_to_newcomers(&mut scenario.faults, seed, faults_end_ms, is_live);
         }
+        scenario
     }
 
     /// What there is to ask for: the definitions of all resources, by their number.

@@ -42,6 +42,18 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
         seed: 35,
     },
     SeededBug {
+        name: "founding-by-a-quorum",
+        what: "A majority of empty peers founds a cluster while the others are away.",
+        checks: &["membership"],
+        seed: 214,
+    },
+    SeededBug {
+        name: "id-follows-the-address",
+        what: "A node with an empty disk takes the id of the member at its address.",
+        checks: &["membership"],
+        seed: 214,
+    },
+    SeededBug {
         name: "refusal-holds-all",
         what: "The refusal of one operation holds all calls.",
         checks: &["scopes"],

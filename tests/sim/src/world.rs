@@ -30,6 +30,7 @@ use super::{
     handovers::{Handover, Leaving},
     healing::Progress,
     network::Network,
+    newcomers::{Newcomers, Step},
     node::{Node, Process, member},
     operator::{Operator, Order},
     peer_message::PeerMessage,
@@ -125,6 +126,7 @@ pub(super) enum Planned {
     NoteProgress,
     CompareProgress,
     HandOver(Handover),
+    Discovery(Box<Step>),
 }
 
 /// A world.
@@ -134,6 +136,7 @@ pub struct World {
     pub(super) agenda: EventQueue<Planned>,
     pub(super) network: Network,
     pub(super) nodes: BTreeMap<NodeId, Node>,
+    pub(super) newcomers: Newcomers,
     pub(super) clients: Vec<Client>,
     /// The vendor that the fleet calls.
     pub(super) vendor: Option<Vendor>,
@@ -191,6 +194,7 @@ impl World {
             agenda: EventQueue::new(),
             network: Network::new(scenario.weather, random("network")),
             nodes: BTreeMap::new(),
+            newcomers: Newcomers::new(random("newcomers")),
             clients: clients.chain(tenants).chain(workers).collect(),
             vendor: None,
             operator: Operator::default(),
@@ -241,12 +245,9 @@ impl World {
     }
 
     fn begin(&mut self) {
-        for id in 1..=self.scenario.voters {
-            let mut disk = Disk::new();
-            if let Err(fatal) = disk.prepare(founding(self.founders.clone())) {
-                self.fail("harness", format!("a new disk cannot be written: {fatal}"));
-            }
-            self.add_machine(id, disk);
+        match self.scenario.begins_without_ids {
+            true => self.begin_without_ids(),
+            false => self.begin_with_ids(),
         }
         for resource in self.scenario.definitions() {
             self.operator.take(Order::Define(Box::new(resource)));
@@ -257,9 +258,8 @@ impl World {
                 self.history.bearers.insert(client.number(), bearer.clone());
             }
         }
-        self.agenda.plan(Nanos::from_millis(100), Planned::Operator);
-        for at in 0..self.clients.len() {
-            self.plan_client(at);
+        if !self.scenario.begins_without_ids {
+            self.begin_asking();
         }
         for at in 0..self.scenario.faults.len() {
             let at_ms = self.scenario.faults[at].at_ms;
@@ -267,6 +267,25 @@ impl World {
         }
         if let Some(at_ms) = self.scenario.healed_at_ms {
             self.agenda.plan(Nanos::from_millis(at_ms), Planned::Heal);
+        }
+    }
+
+    fn begin_with_ids(&mut self) {
+        for id in 1..=self.scenario.voters {
+            let mut disk = Disk::new();
+            if let Err(fatal) = disk.prepare(founding(self.founders.clone())) {
+                self.fail("harness", format!("a new disk cannot be written: {fatal}"));
+            }
+            self.add_machine(id, disk);
+        }
+    }
+
+    /// The operator and the clients begin. If the nodes begin without ids, that is when the first leader serves.
+    pub(super) fn begin_asking(&mut self) {
+        self.newcomers.is_founded = true;
+        self.agenda.plan(self.after(100), Planned::Operator);
+        for at in 0..self.clients.len() {
+            self.plan_client(at);
         }
     }
 
@@ -313,6 +332,7 @@ impl World {
             Planned::NoteProgress => self.note_progress(),
             Planned::CompareProgress => self.compare_progress(),
             Planned::HandOver(handover) => self.hand_over(handover),
+            Planned::Discovery(step) => self.take_step(*step),
             // Lost with its process.
             _ => {}
         }
@@ -433,7 +453,9 @@ impl World {
     }
 
     fn wake_operator(&mut self) {
-        if let Some(call) = self.operator.next_call() {
+        if self.newcomers.is_founded
+            && let Some(call) = self.operator.next_call()
+        {
             let to = self.leader().or_else(|| self.nodes.keys().next().copied()).unwrap_or_default();
             self.trace.tell(self.now, || format!("operator asks node {to}: {}", brief(&call)));
             self.send_call(Asker::Operator, to, call, Nanos::from_secs(2));

@@ -19,6 +19,13 @@ fn a_few_seeds_are_good() {
 }
 
 #[test]
+fn nodes_without_ids_found_a_cluster_and_replace_those_that_are_wiped() {
+    let outcome = run_seed(214);
+    assert_eq!(outcome.failed(), None);
+    assert!(outcome.coverage.count("wiped node replaced at its address") > 0);
+}
+
+#[test]
 fn what_failed_once_does_not_fail_again() {
     for (name, scenario) in regressions::all().unwrap() {
         assert_eq!(run(&scenario, false).failed(), None, "{name}");

@@ -1,0 +1,160 @@
+//! Clusters whose nodes number themselves. A machine has a place, which is its addresses. With an empty disk it runs the real
+//! [`Newcomer`], and becomes a [`Node`](crate::node::Node) when it has its id. No operator changes the members.
+//!
+//! [`rounds`] carries questions and answers, and [`wipes`] takes disks away. This file checks what must hold:
+//!
+//! * no cluster is founded while a disk knows another one;
+//! * no id is given twice;
+//! * the voters never become fewer, and no node that has its disk is removed.
+
+mod rounds;
+mod wipes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tollgate_limiter::LogVersion;
+use tollgate_replica::{
+    discovery::{Admission, Newcomer},
+    members::{Incarnation, Member, Members, NodeId},
+    replica::founding,
+};
+
+use self::rounds::Asking;
+pub(crate) use self::rounds::Step;
+use crate::{disk::Disk, node::member, random::Random, world::World};
+
+/// A place has the addresses of [`member`] with its number.
+type Place = u64;
+
+/// On the network, a machine without an id has this number plus its place.
+const UNNUMBERED: NodeId = 2_000_000;
+
+/// Few, because founding takes time from the rest of a run.
+const ROUNDS_TO_LISTEN: u32 = 1;
+
+/// What is at each place.
+pub(crate) struct Newcomers {
+    random: Random,
+    empty: BTreeMap<Place, EmptyMachine>,
+    numbered: BTreeMap<Place, NodeId>,
+    /// The places that may lose their disks at any moment: a minority of the founders.
+    unlucky: BTreeSet<Place>,
+    /// Counts the rounds of all machines.
+    rounds: u64,
+    /// A leader has served.
+    pub is_founded: bool,
+}
+
+struct EmptyMachine {
+    incarnation: Incarnation,
+    process: Option<Asking>,
+}
+
+impl Newcomers {
+    pub fn new(random: Random) -> Newcomers {
+        let (empty, numbered, unlucky) = Default::default();
+        Newcomers { random, empty, numbered, unlucky, rounds: 0, is_founded: false }
+    }
+
+    /// The numbers that the machines without an id have on the network.
+    pub fn on_network(&self) -> impl Iterator<Item = NodeId> {
+        self.empty.keys().map(|place| UNNUMBERED + place)
+    }
+
+    fn network_id(&self, place: Place) -> NodeId {
+        self.numbered.get(&place).copied().unwrap_or(UNNUMBERED + place)
+    }
+
+    fn place_at(&self, address: &str) -> Option<Place> {
+        self.empty
+            .keys()
+            .chain(self.numbered.keys())
+            .copied()
+            .find(|place| member(*place).peer_address == address)
+    }
+}
+
+impl World {
+    /// The founders arrive with empty disks, some of them late.
+    pub(crate) fn begin_without_ids(&mut self) {
+        let founders = self.scenario.voters;
+        if founders >= 3 && self.newcomers.random.chance(700) {
+            let place = self.newcomers.random.between(1, founders);
+            self.newcomers.unlucky.insert(place);
+        }
+        for place in 1..=founders {
+            let latest = *self.newcomers.random.pick(&[10, 300, 3_000]);
+            let down = self.newcomers.random.below(latest);
+            self.add_empty_machine(place, down);
+        }
+    }
+
+    fn add_empty_machine(&mut self, place: Place, down: u64) {
+        let incarnation = self.newcomers.random.seed();
+        self.newcomers.empty.insert(place, EmptyMachine { incarnation, process: None });
+        self.plan_step(self.after(down), Step::Start(place));
+    }
+
+    fn newcomer(&self, place: Place, incarnation: Incarnation) -> Newcomer {
+        let this = Member {
+            id: 0,
+            incarnation: Some(incarnation),
+            rules: Some(LogVersion::LATEST),
+            ..member(place)
+        };
+        let peers: Vec<_> = (1..=self.scenario.voters).map(|place| member(place).peer_address).collect();
+        Newcomer::new(this, &peers, false, ROUNDS_TO_LISTEN)
+    }
+
+    /// A machine writes its id to its disk, and starts as a node.
+    fn number(&mut self, place: Place, Admission { id, founders }: Admission) {
+        let Some(EmptyMachine { incarnation, .. }) = self.newcomers.empty.remove(&place) else { return };
+        self.trace.tell(self.now, || format!("the machine at place {place} takes id {id}"));
+        if let Some(founders) = founders.as_ref().filter(|founders| **founders != self.founders) {
+            if self.newcomers.is_founded || !self.newcomers.numbered.is_empty() {
+                return self
+                    .fail("membership", format!("the machine at place {place} founds a second cluster"));
+            }
+            self.coverage.hit("cluster founded by nodes without ids");
+            self.founders = founders.clone();
+        } else if self.nodes.contains_key(&id) {
+            return self.fail("membership", format!("id {id} is given twice"));
+        } else if founders.is_none() && id <= self.scenario.voters {
+            self.coverage.hit("founder came after the first election");
+        }
+        let mut disk = Disk::new();
+        if let Some(Err(fatal)) = founders.map(|founders| disk.prepare(founding(founders))) {
+            self.fail("harness", format!("a new disk cannot be written: {fatal}"));
+        }
+        // A first founder whose cluster was lost with its disk had this id, too.
+        let life = self.nodes.get(&id).map_or(0, |lost| lost.life);
+        self.add_machine(id, disk);
+        if let Some(node) = self.nodes.get_mut(&id) {
+            (node.incarnation, node.life) = (incarnation, life);
+        }
+        self.newcomers.numbered.insert(place, id);
+        self.wipe_if_unlucky(place);
+    }
+
+    /// A node has applied a change of the members.
+    pub(crate) fn check_replacements(&mut self, members: &Members, voters: &[NodeId]) {
+        if (voters.len() as u64) < self.scenario.voters {
+            self.fail("membership", format!("the voters have shrunk to {voters:?}"));
+        }
+        if let Some(id) = self.newcomers.numbered.values().find(|id| members.removed.contains(id)) {
+            self.fail("membership", format!("node {id} was removed, though it has its disk"));
+        }
+        if !members.removed.is_empty() {
+            self.coverage.hit("wiped node replaced at its address");
+        }
+    }
+
+    /// Whether every machine has an id, and votes.
+    pub(crate) fn are_all_admitted(&self) -> bool {
+        let votes = |id: &NodeId| {
+            let running = self.nodes.get(id).and_then(|node| node.running.as_ref());
+            running.is_some_and(|running| running.replica.machine().voters().contains(id))
+        };
+        self.newcomers.empty.is_empty() && self.newcomers.numbered.values().all(votes)
+    }
+}

@@ -1,0 +1,183 @@
+//! The rounds of machines without an id, as the server runs them, over a network that loses and delays.
+
+use std::collections::BTreeMap;
+
+use tollgate_limiter::Nanos;
+use tollgate_replica::{
+    call::Call,
+    discovery::{Answer, Newcomer, Question},
+    members::NodeId,
+};
+
+use super::Place;
+use crate::{
+    calls::Asker,
+    network::Delivery,
+    world::{Planned, World},
+};
+
+const PAUSE_MS: u64 = 250;
+const TIMEOUT_MS: u64 = 1_500;
+
+/// The process of a machine without an id.
+pub(super) struct Asking {
+    newcomer: Newcomer,
+    round: u64,
+    /// By address; `None` while the question is open.
+    answers: BTreeMap<String, Option<Result<Answer, String>>>,
+}
+
+/// One question of one round.
+#[derive(Clone, Debug)]
+pub(crate) struct Exchange {
+    asker: Place,
+    round: u64,
+    address: String,
+}
+
+/// Something that will happen to a machine without an id.
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    Start(Place),
+    /// The pause after this round ends.
+    Resume(Place, u64),
+    Question(Exchange, Question),
+    Answer(Exchange, Result<Answer, String>),
+    Wipe(Place),
+}
+
+impl World {
+    pub(super) fn plan_step(&mut self, at: Nanos, step: Step) {
+        self.agenda.plan(at, Planned::Discovery(Box::new(step)));
+    }
+
+    pub(crate) fn take_step(&mut self, step: Step) {
+        match step {
+            Step::Start(place) => {
+                let Some(machine) =
+                    self.newcomers.empty.get(&place).filter(|machine| machine.process.is_none())
+                else {
+                    return;
+                };
+                let newcomer = self.newcomer(place, machine.incarnation);
+                self.set_process(place, Some(Asking { newcomer, round: 0, answers: BTreeMap::new() }));
+                self.begin_round(place, 0);
+            }
+            Step::Resume(place, round) => self.begin_round(place, round),
+            Step::Question(exchange, question) => self.answer_question(exchange, &question),
+            Step::Answer(Exchange { asker, round, address }, answer) => {
+                let asking = self.asking(asker).filter(|asking| asking.round == round);
+                if let Some(open @ None) = asking.and_then(|asking| asking.answers.get_mut(&address)) {
+                    *open = Some(answer);
+                    self.end_round_if_answered(asker);
+                }
+            }
+            Step::Wipe(place) => self.wipe_again(place),
+        }
+    }
+
+    /// A node sends to a member. If a machine without an id is at that member's address, it learns of the cluster.
+    pub(crate) fn call_at_place(&mut self, from: NodeId, to: NodeId) {
+        let Some(running) = self.nodes.get(&from).and_then(|node| node.running.as_ref()) else { return };
+        let members = running.replica.machine().members().clone();
+        if let (Some(from), Some(to)) = (members.by_id.get(&from), members.by_id.get(&to))
+            && let Some(asking) =
+                self.newcomers.place_at(&to.peer_address).and_then(|place| self.asking(place))
+        {
+            asking.newcomer.called_by(&from.peer_address);
+        }
+    }
+
+    fn asking(&mut self, place: Place) -> Option<&mut Asking> {
+        self.newcomers.empty.get_mut(&place)?.process.as_mut()
+    }
+
+    fn set_process(&mut self, place: Place, process: Option<Asking>) {
+        if let Some(machine) = self.newcomers.empty.get_mut(&place) {
+            machine.process = process;
+        }
+    }
+
+    fn begin_round(&mut self, asker: Place, last: u64) {
+        self.newcomers.rounds += 1;
+        let round = self.newcomers.rounds;
+        let Some(asking) = self.asking(asker).filter(|asking| asking.round == last) else { return };
+        let questions = asking.newcomer.begin_round();
+        (asking.round, asking.answers) =
+            (round, questions.keys().map(|address| (address.clone(), None)).collect());
+        for (address, question) in questions {
+            let to = self.newcomers.place_at(&address).unwrap_or_default();
+            let exchange = Exchange { asker, round, address };
+            self.plan_step(
+                self.after(TIMEOUT_MS),
+                Step::Answer(exchange.clone(), Err("timed out".to_owned())),
+            );
+            self.send_step(asker, to, Step::Question(exchange, question));
+        }
+        self.end_round_if_answered(asker);
+    }
+
+    /// Now and then a question or an answer takes so long that a disk is wiped meanwhile.
+    fn send_step(&mut self, from: Place, to: Place, step: Step) {
+        let [from, to] = [from, to].map(|place| self.newcomers.network_id(place));
+        let delay_ms = if self.is_struck(50) { self.newcomers.random.below(TIMEOUT_MS) } else { 0 };
+        if let Delivery::Once(at) | Delivery::Twice(at, _) = self.network.send(self.now, from, to, 0) {
+            self.plan_step(at + Nanos::from_millis(delay_ms), step);
+        }
+    }
+
+    fn answer_question(&mut self, exchange: Exchange, question: &Question) {
+        let Some(place) = self.newcomers.place_at(&exchange.address) else { return };
+        let id = self.newcomers.network_id(place);
+        let node = self.nodes.get(&id).filter(|node| node.running.is_some());
+        if node.is_some_and(|node| self.now < node.frozen_until) {
+            return;
+        }
+        let status = node.and_then(|node| node.running.as_ref()).map(|running| running.replica.status());
+        let of_node = status.map(|status| Answer::of(&status, None));
+        let answer = of_node.or_else(|| Some(self.asking(place)?.newcomer.answer(question)));
+        match question {
+            Question::Join(newcomer) => {
+                let is_reached =
+                    !self.network.is_cut(self.now, id, self.newcomers.network_id(exchange.asker));
+                let probed =
+                    self.asking(exchange.asker).map(|asking| asking.newcomer.answer(&Question::Probe));
+                if is_reached && probed.is_some_and(|probed| probed.is_from(newcomer)) {
+                    self.send_call(Asker::Transport, id, Call::Admit(newcomer.clone()), Nanos::from_secs(1));
+                }
+            }
+            Question::Confirm => self.wipe_if_unlucky(place),
+            Question::Probe => {}
+        }
+        self.send_step(
+            place,
+            exchange.asker,
+            Step::Answer(exchange, answer.ok_or_else(|| "down".to_owned())),
+        );
+    }
+
+    fn end_round_if_answered(&mut self, place: Place) {
+        let Some(asking) = self.asking(place) else { return };
+        let answers = asking.answers.iter().map(|(address, answer)| Some((address.clone(), answer.clone()?)));
+        let Some(answers) = answers.collect() else { return };
+        let ended = asking.newcomer.end_round(answers);
+        let (round, pause_ms) = (asking.round, if asking.newcomer.is_confirming() { 0 } else { PAUSE_MS });
+        self.trace.fold(&[self.now.0, 6, place, u64::from(ended.is_ok())]);
+        if self.is_struck(if ended.is_ok() { 200 } else { 10 }) {
+            if ended.is_ok() {
+                self.coverage.hit("crash between deciding on an id and writing it");
+            }
+            self.trace.tell(self.now, || format!("the machine at place {place} crashes"));
+            self.set_process(place, None);
+            let down = self.newcomers.random.between(10, 2_000);
+            return self.plan_step(self.after(down), Step::Start(place));
+        }
+        match ended {
+            Ok(admission) => self.number(place, admission),
+            Err(waiting) => {
+                self.trace.tell(self.now, || format!("place {place}: {waiting}"));
+                self.plan_step(self.after(pause_ms), Step::Resume(place, round));
+            }
+        }
+    }
+}

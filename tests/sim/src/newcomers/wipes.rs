@@ -1,0 +1,87 @@
+//! Machines lose their disks, and return at their places without an id.
+
+use super::{Place, Step};
+use crate::{faults::Target, world::World};
+
+/// Places that a cluster has at most.
+const PLACES_MAX: usize = 6;
+
+impl World {
+    /// Whether something goes wrong that does so many times in a thousand.
+    pub(super) fn is_struck(&mut self, permille: u64) -> bool {
+        !self.is_healed && self.newcomers.random.chance(permille)
+    }
+
+    /// A machine that is not in the list of peers arrives.
+    pub(crate) fn add_place(&mut self) {
+        let places = self.newcomers.empty.len() + self.newcomers.numbered.len();
+        if places < PLACES_MAX {
+            self.add_empty_machine(places as u64 + 1, 0);
+        }
+    }
+
+    /// A member loses its disk, if the cluster can spare it.
+    pub(crate) fn wipe_member(&mut self, whom: Target) {
+        let Some((id, _)) = self.victim(whom) else { return };
+        let place =
+            self.newcomers.numbered.iter().find(|(_, numbered)| **numbered == id).map(|(place, _)| *place);
+        // The only peer in the list founds a second cluster on an empty disk, unless a member reaches it first.
+        let Some(place) = place.filter(|place| *place > 1 || self.scenario.voters > 1) else { return };
+        if self.may_lose() {
+            self.newcomers.unlucky.clear();
+        } else if !self.newcomers.is_founded
+            || self.newcomers.unlucky.len() as u64 >= (self.scenario.voters - 1) / 2
+        {
+            return self.wipe_again(place);
+        }
+        self.newcomers.unlucky.insert(place);
+        self.wipe(place);
+    }
+
+    /// All founders but the last lose their disks, and that one is away for a while. Nothing may be founded or granted from then on.
+    pub(crate) fn wipe_majority(&mut self, down: u64) {
+        let last = self.scenario.voters;
+        let survivor = self.newcomers.numbered.get(&last).copied();
+        let Some(survivor) = survivor.filter(|_| last >= 3 && self.may_lose()) else { return };
+        self.coverage.hit("most disks wiped");
+        // So many that no other place becomes unlucky.
+        self.newcomers.unlucky = (1..last).collect();
+        (1..last).for_each(|place| self.wipe(place));
+        self.crash_node(survivor, down);
+    }
+
+    /// An unlucky machine has just been counted as a founder, or has taken an id: it may lose its disk soon.
+    pub(super) fn wipe_if_unlucky(&mut self, place: Place) {
+        if self.newcomers.unlucky.contains(&place) && self.is_struck(400) {
+            let latest = *self.newcomers.random.pick(&[5, 100, 400, 1_500]);
+            let after = self.newcomers.random.below(latest);
+            self.plan_step(self.after(after), Step::Wipe(place));
+        }
+    }
+
+    pub(super) fn wipe_again(&mut self, place: Place) {
+        if self.newcomers.unlucky.contains(&place) && !self.is_healed {
+            self.wipe(place);
+        }
+    }
+
+    fn wipe(&mut self, place: Place) {
+        self.trace.tell(self.now, || format!("the disk at place {place} is wiped"));
+        if !self.newcomers.is_founded {
+            self.coverage.hit("founder wiped before the first election");
+        }
+        if let Some(id) = self.newcomers.numbered.remove(&place) {
+            let leader = self.leader().and_then(|leader| self.nodes.get(&leader)?.running.as_ref());
+            if leader.is_some_and(|leader| leader.replica.machine().learners().contains(&id)) {
+                self.coverage.hit("learner wiped before its swap");
+            }
+            self.kill(id, 0);
+            if let Some(node) = self.nodes.get_mut(&id) {
+                (node.is_lost, node.is_outcast) = (true, true);
+            }
+        }
+        let latest = *self.newcomers.random.pick(&[10, 500, 3_000]);
+        let down = self.newcomers.random.below(latest);
+        self.add_empty_machine(place, down);
+    }
+}
