@@ -103,6 +103,14 @@ impl Machines {
         });
     }
 
+    /// A new voter shows as soon as the joint configuration begins, which still needs a majority of the old voters. After two more
+    /// writes, a follower knows that it has ended.
+    fn finish_change(&self) {
+        fs::write(self.path("other.toml"), SLOT.replace("\"slot\"", "\"other\"")).unwrap();
+        self.ask(&["resource", "apply", "-f", &self.path("other.toml")]).expect(0, "created");
+        self.ask(&["resource", "delete", "other"]).expect(0, "deleted");
+    }
+
     fn take_slot(&self) {
         fs::write(self.path("slot.toml"), SLOT).unwrap();
         self.ask(&["resource", "apply", "-f", &self.path("slot.toml")]).expect(0, "");
@@ -140,6 +148,7 @@ fn one_node_grows_to_three_and_is_replaced_without_losing_data() {
     machines.start(1, &["--peers", &first]);
     machines.start(2, &["--peers", &first]);
     machines.wait_for_voters(&[1, 2, 3]);
+    machines.finish_change();
 
     // The list names this node alone, so only the calls of the others keep it from founding a second cluster.
     machines.wipe(0);
