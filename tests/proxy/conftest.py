@@ -1,13 +1,15 @@
-"""One cluster for the tests of all SDKs."""
+"""One cluster for all tests."""
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from processes import Cluster
+pytest.register_assert_rewrite("upstream", "rig")
 
-pytest.register_assert_rewrite("upstream")
+from processes import Cluster  # noqa: E402
+from rig import Rig  # noqa: E402
 
 # Every call of these tests stays on this machine.
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"
@@ -17,3 +19,9 @@ os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("cluster")) as nodes:
         yield nodes
+
+
+@pytest.fixture
+def rig(cluster: Cluster, tmp_path: Path) -> Iterator[Rig]:
+    with Rig(cluster, tmp_path) as parts:
+        yield parts

@@ -74,6 +74,10 @@ impl Buffered {
         self.data = data;
     }
 
+    pub fn bytes_read(&self) -> usize {
+        self.data.len()
+    }
+
     pub fn has_trailers(&self) -> bool {
         self.trailers.is_some()
     }

@@ -8,7 +8,7 @@ use std::{
 
 use http::{HeaderMap, Method, Request, Response, StatusCode, Version, header::UPGRADE};
 use prometheus_client::registry::Registry;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
 use tollgate_client::Client;
@@ -28,9 +28,6 @@ const UPSTREAMS_MAX: usize = 1_000;
 
 /// The longest prefix: a slash, and the longest name of a resource.
 const PREFIX_BYTES_MAX: usize = 201;
-
-/// The bytes of requests that may be in memory together. Further requests stay unread until there is room.
-const MEMORY_BYTES: usize = 256 << 20;
 
 /// Answers the requests of callers.
 pub struct Proxy {
@@ -58,7 +55,6 @@ impl Proxy {
         let context = Arc::new(Context {
             tokens: Tokens::default(),
             disk: disk.map(Arc::new),
-            memory: Arc::new(Semaphore::new(MEMORY_BYTES)),
             closing: CancellationToken::new(),
             metrics: Metrics::register(registry),
             settings,

@@ -23,6 +23,9 @@ use crate::{
     watch::{Counts, Metrics},
 };
 
+/// The bytes of one upstream's requests that may be in memory. Further requests stay unread until there is room.
+const MEMORY_BYTES: usize = 128 << 20;
+
 /// Gives the TLS settings that accept the authorities in a file, or those of the system.
 pub type Trust<'a> = &'a mut dyn FnMut(Option<&Path>) -> Result<Arc<ClientConfig>, String>;
 
@@ -34,8 +37,6 @@ pub struct Context {
     pub tokens: Tokens,
     /// Only if a route has a cache.
     pub disk: Option<Arc<Disk>>,
-    /// The bytes of requests that may be held in memory.
-    pub memory: Arc<Semaphore>,
     /// Ends all waits for a turn.
     pub closing: CancellationToken,
     pub metrics: Metrics,
@@ -51,6 +52,8 @@ pub struct Upstream {
     pub credentials: Credentials,
     pub webhook_secret: Option<Secret>,
     pub definition: LiveDefinition,
+    /// The bytes of requests that may be held in memory.
+    pub memory: Arc<Semaphore>,
     pub waiters: Waiters,
     pub lanes: Lanes,
     pub flights: Flights,
@@ -75,6 +78,7 @@ impl Upstream {
             credentials: Credentials::open(&config)?,
             webhook_secret: config.webhook_secret_file.as_deref().map(Secret::open).transpose()?,
             definition: LiveDefinition::default(),
+            memory: Arc::new(Semaphore::new(MEMORY_BYTES)),
             waiters: Waiters::default(),
             lanes: Lanes::default(),
             flights: Flights::default(),

@@ -42,7 +42,7 @@ pub struct Flags {
     #[arg(long, env = "TOLLGATE_PROXY_MAX_WAIT", value_name = "DURATION", default_value = "60s")]
     pub max_wait: Pause,
 
-    /// How long a vendor may be silent, before its answer or within it.
+    /// How long the upload and the wait for an answer may take together, and how long an answer may then be silent.
     #[arg(long, env = "TOLLGATE_PROXY_VENDOR_TIMEOUT", value_name = "DURATION", default_value = "10m")]
     pub vendor_timeout: Pause,
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
-use tollgate_proto::v1::{self, Outcome};
+use tollgate_proto::v1::Outcome;
 use uuid::Uuid;
 
 use crate::{
@@ -51,12 +51,7 @@ pub(crate) async fn ask(acquire: Acquire, way: impl Decide) -> Result<Permit, Er
 
 /// The same for those who do not ask again when the outcome is unknown: what may have been granted is given back.
 pub(crate) async fn ask_or_give_back(acquire: Acquire) -> Result<Permit, Error> {
-    let (client, request) = (acquire.client.clone(), acquire.request.clone());
-    let asked = ask(acquire, ByCall).await;
-    if let Err(Error::OutcomeUnknown { request_id: Some(id), .. }) = &asked {
-        give_back::give_back(&client, &v1::AcquirePermitRequest { request_id: id.clone(), ..request }, 1);
-    }
-    asked
+    ask(acquire.give_back_if_unknown(), ByCall).await
 }
 
 /// The same of a request that another may answer for. It begins at once, so that a waiting caller holds little memory.
@@ -111,6 +106,9 @@ async fn keep_offering(offer: &Offer, mut acquire: Acquire, way: impl Decide) {
             let left = acquire.wait.unwrap_or_default().saturating_sub(began.elapsed());
             acquire = acquire.at_the_end(left);
             continue;
+        }
+        if acquire.keep.gives_back && matches!(decided, Err(Error::OutcomeUnknown { .. })) {
+            give_back::give_back(&acquire.client, &acquire.request, 1);
         }
         let may_go_on = late < LATE_MIN || acquire.wait.is_some_and(|wait| wait > began.elapsed());
         let until = dispatch_until(&decided).filter(|_| may_go_on);

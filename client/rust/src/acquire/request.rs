@@ -60,7 +60,7 @@ impl Acquire {
             request_id: Uuid::new_v4().to_string(),
             ..Default::default()
         };
-        let keep = Keep { lease: None, renew: true, own_id: true };
+        let keep = Keep { lease: None, renew: true, own_id: true, gives_back: false };
         let deadline = client.deadline();
         Acquire { client, request, keep, deadline, wait: None, tries_before: 0, waits_since: None }
     }
@@ -118,6 +118,13 @@ impl Acquire {
     /// Does not renew the lease in the background.
     pub fn without_renewal(mut self) -> Acquire {
         self.keep.renew = false;
+        self
+    }
+
+    /// If the request ends with [`Error::OutcomeUnknown`], gives back what may have been granted. Use it if you will not ask
+    /// again with the same id.
+    pub fn give_back_if_unknown(mut self) -> Acquire {
+        self.keep.gives_back = true;
         self
     }
 

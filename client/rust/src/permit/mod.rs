@@ -53,6 +53,8 @@ pub(crate) struct Keep {
     pub(crate) renew: bool,
     /// The request id was made here, so nobody else can have used an earlier grant of it.
     pub(crate) own_id: bool,
+    /// Nobody will ask for an unknown outcome, so what may have been granted goes back.
+    pub(crate) gives_back: bool,
 }
 
 impl Permit {

@@ -31,6 +31,8 @@ pub struct Call {
     pub route: route::Settings,
     pub labels: Labels,
     pub amounts: Vec<(String, u64)>,
+    /// False if a credential passes through, and may be that of any of several keys.
+    pub knows_its_key: bool,
     /// The name of the caller's token; empty if it has none.
     pub token: String,
     /// The URL under which the caller reaches the upstream.
@@ -60,27 +62,34 @@ impl Call {
         let max_wait = route.settings.max_wait.unwrap_or(context.settings.max_wait);
         let deadline = arrived + terms::wait(&head.headers, max_wait)?;
 
-        let upload = Upload::read(context, body, &route).await?;
+        let upload = Upload::read(&upstream.memory, body, &route, deadline).await?;
         let subject =
             route.subject(upload.data().filter(|data| data.len() <= route::BODY_BYTES_MAX).unwrap_or(&[]));
         let labels =
             Labels::of(&head.headers, (&route, subject), bearer.as_deref(), (&upstream, &definition))?;
         let mut amounts = Vec::from_iter(route.settings.amount.clone());
         if route.settings.usage.is_some() {
-            amounts.extend(llm::reserve(upload.data(), upload.length, upstream.outputs.expected(&labels)));
+            amounts.extend(llm::reserve(
+                upload.data(),
+                upload.length,
+                upstream.outputs.expected(&llm::kind(&labels, &target)),
+            ));
         }
         // More than a limit can ever grant would be refused. The real amount is settled afterwards.
         let capped =
             |(name, amount): (String, u64)| definition.most_of(&name).map(|most| (name, amount.min(most)));
 
         Ok(Call {
+            knows_its_key: definition.0.keys.len() < 2
+                || !upstream.credentials.is_empty()
+                || head.headers.contains_key("tollgate-key"),
             base_url: base_url(&upstream, &head),
             headers: headers::for_vendor(head.headers, &upstream.origin),
             method: head.method,
             amounts: amounts.into_iter().filter_map(capped).collect(),
             token: bearer.map(|bearer| bearer.name.clone()).unwrap_or_default(),
             route: route.settings,
-            sharing: Sharing::Alone,
+            sharing: Sharing::default(),
             summary: Summary::of(upstream.resource()),
             upstream,
             definition,

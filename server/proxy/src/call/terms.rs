@@ -40,7 +40,9 @@ impl Labels {
         (upstream, definition): (&Upstream, &Definition),
     ) -> Result<Labels, Refusal> {
         let header = |name| text(headers, name).filter(|value| !value.is_empty()).map(str::to_owned);
-        let by_credential = || definition.has_scope(Scope::Subject).then(|| fingerprint(headers));
+        // The vendor sees one user in all callers whose credential comes from a file.
+        let user = || if upstream.credentials.is_empty() { fingerprint(headers) } else { "proxy".to_owned() };
+        let by_credential = || definition.has_scope(Scope::Subject).then(user);
         // A credential that passes through is not the permit's to choose. Counting all on one key is the safe side.
         let first_key = || definition.0.keys.first().filter(|_| upstream.credentials.is_empty()).cloned();
         let priority = header("tollgate-priority").map(|word| priority(&word)).transpose()?;
@@ -89,7 +91,9 @@ fn priority(word: &str) -> Result<Priority, Refusal> {
 /// Tells the caller's credentials apart, and does not show them.
 fn fingerprint(headers: &HeaderMap) -> String {
     let mut hash = Context::new(&SHA256);
-    CREDENTIALS.iter().filter_map(|name| headers.get(*name)).for_each(|value| hash.update(value.as_bytes()));
+    // The scheme before it, such as `Bearer` or `token`, makes no difference.
+    let secrets = CREDENTIALS.iter().filter_map(|name| text(headers, name)?.rsplit(' ').next());
+    secrets.for_each(|secret| hash.update(secret.as_bytes()));
     format!("credential-{}", hex(&hash.finish().as_ref()[..6]))
 }
 

@@ -6,7 +6,7 @@ use http::{HeaderMap, StatusCode};
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::Instant};
-use tollgate_client::v1::CheckTokenResponse;
+use tollgate_client::{Error, v1::CheckTokenResponse};
 
 use super::headers::{CREDENTIALS, text};
 use crate::{refusal::Refusal, upstream::Context};
@@ -22,8 +22,8 @@ const PREFIX: &str = "tollgate_";
 /// Longer than any secret.
 const SECRET_BYTES_MAX: usize = 200;
 
-/// Calls that come together share one question.
-type Check = Arc<OnceCell<Arc<CheckTokenResponse>>>;
+/// Calls that come together share one question, and its failure.
+type Check = Arc<OnceCell<Result<Arc<CheckTokenResponse>, Error>>>;
 
 /// By secret and resource.
 pub struct Tokens(Mutex<LruCache<(String, String), (Instant, Check)>>);
@@ -55,9 +55,9 @@ impl Tokens {
         }
         let check = self.check(&secret, resource);
         let ask = || async { context.client.tokens().check(&secret, resource).await.map(Arc::new) };
-        match check.get_or_try_init(ask).await? {
+        match check.get_or_init(ask).await.clone()? {
             bearer if bearer.name.is_empty() => Err(invalid()),
-            bearer if bearer.allowed => Ok(Some(bearer.clone())),
+            bearer if bearer.allowed => Ok(Some(bearer)),
             _ => {
                 let wanted =
                     if resource.is_empty() { "reading on the whole cluster" } else { "permits for " };

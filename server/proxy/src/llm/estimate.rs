@@ -2,6 +2,7 @@
 
 use std::{collections::VecDeque, num::NonZeroUsize};
 
+use http::Uri;
 use lru::LruCache;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -20,8 +21,11 @@ const OUTPUT_DEFAULT: u64 = 1_000;
 const OUTPUTS_KEPT: usize = 100;
 const KINDS_KEPT: NonZeroUsize = NonZeroUsize::new(1_000).expect("it is not 0");
 
-/// The last outputs, by operation and consumer.
-pub struct Outputs(Mutex<LruCache<(String, String), VecDeque<u64>>>);
+/// What similar calls have in common: operation, consumer and path.
+pub type Kind = [String; 3];
+
+/// The last outputs of each kind of call.
+pub struct Outputs(Mutex<LruCache<Kind, VecDeque<u64>>>);
 
 impl Default for Outputs {
     fn default() -> Outputs {
@@ -30,22 +34,22 @@ impl Default for Outputs {
 }
 
 impl Outputs {
-    pub fn expected(&self, labels: &Labels) -> u64 {
-        let Some(mut seen) = self.0.lock().get(&kind(labels)).cloned() else { return OUTPUT_DEFAULT };
+    pub fn expected(&self, kind: &Kind) -> u64 {
+        let Some(mut seen) = self.0.lock().get(kind).cloned() else { return OUTPUT_DEFAULT };
         let rank = seen.len() * 9 / 10;
         *seen.make_contiguous().select_nth_unstable(rank).1
     }
 
-    pub fn learn(&self, labels: &Labels, output: u64) {
+    pub fn learn(&self, kind: Kind, output: u64) {
         let mut outputs = self.0.lock();
-        let seen = outputs.get_or_insert_mut(kind(labels), VecDeque::new);
+        let seen = outputs.get_or_insert_mut(kind, VecDeque::new);
         seen.push_front(output);
         seen.truncate(OUTPUTS_KEPT);
     }
 }
 
-fn kind(labels: &Labels) -> (String, String) {
-    (labels.operation.clone(), labels.consumer.clone())
+pub fn kind(labels: &Labels, target: &Uri) -> Kind {
+    [labels.operation.clone(), labels.consumer.clone(), target.path().chars().take(200).collect()]
 }
 
 /// The amounts for a request with this body. A body that was too large to read counts by its length.

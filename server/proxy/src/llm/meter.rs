@@ -11,8 +11,9 @@ use serde_json::{Deserializer, Map, Value};
 use tollgate_client::Release;
 use tollgate_vendors::route::Usage;
 
+use super::estimate::{Kind, kind};
 use crate::{
-    call::{Call, Labels},
+    call::Call,
     definition::Definition,
     gzip::{Coding, Decoder},
     relay::is_event_stream,
@@ -29,7 +30,7 @@ pub struct Meter {
     count: Count,
     upstream: Arc<Upstream>,
     definition: Arc<Definition>,
-    labels: Labels,
+    kind: Kind,
 }
 
 impl Meter {
@@ -40,7 +41,7 @@ impl Meter {
             decoder: coding.decoder(),
             upstream: call.upstream.clone(),
             definition: call.definition.clone(),
-            labels: call.labels.clone(),
+            kind: kind(&call.labels, &call.target),
         })
     }
 
@@ -59,7 +60,7 @@ impl Meter {
         else {
             return release;
         };
-        meter.upstream.outputs.learn(&meter.labels, output);
+        meter.upstream.outputs.learn(meter.kind, output);
         let counted = super::amounts(input, output)
             .into_iter()
             .filter(|(name, _)| meter.definition.most_of(name).is_some());

@@ -8,7 +8,7 @@ use tollgate_client::PauseOrder;
 use tracing::{error, warn};
 
 pub use self::{
-    estimate::{Outputs, reserve},
+    estimate::{Outputs, kind, reserve},
     meter::Meter,
 };
 use crate::upstream::Upstream;

@@ -19,10 +19,7 @@ use crate::{
     vendor::Exchange,
 };
 
-/// What the cluster is to keep for other calls, and for how long.
-pub type Kept = (Vec<u8>, Duration);
-
-pub fn relay(call: &Call, Exchange { response, mut ticket }: Exchange, kept: Option<Kept>) -> Response<Body> {
+pub fn relay(call: &Call, Exchange { response, mut ticket, kept }: Exchange) -> Response<Body> {
     let observation = response.observe();
     let (mut head, mut body) = response.into_parts();
     head.version = Default::default();
@@ -63,7 +60,7 @@ pub fn relay(call: &Call, Exchange { response, mut ticket }: Exchange, kept: Opt
     Response::from_parts(head, Stream { body, ticket, meter, rewriter }.start())
 }
 
-fn keep(release: Release, kept: Option<Kept>) -> Release {
+fn keep(release: Release, kept: Option<(Vec<u8>, Duration)>) -> Release {
     match kept {
         Some((result, time)) => release.result(result).keep_result_for(time),
         None => release,

@@ -3,19 +3,17 @@
 //! They are the cluster's shared results, so all proxies have the same cache, and one invalidation reaches them all. For a large
 //! answer, the result only names a file. A proxy that lacks that file calls the vendor once, and fills it in.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use http::{Response, StatusCode, header::AGE};
+use futures_util::future::try_join_all;
+use http::{StatusCode, header::AGE};
 use prost::Message;
-use tollgate_client::SharedResult;
-use tracing::warn;
+use tollgate_client::{Error, SharedResult};
 
-use super::{Sharing, alone, key, stored::Stored};
+use super::{alone, key, stored::Stored};
 use crate::{
-    body::{Body, Buffered},
     call::Call,
     refusal::Refusal,
-    relay::relay,
     upstream::Upstream,
     vendor::{self, Exchange, Fetched},
     watch::Source,
@@ -24,33 +22,33 @@ use crate::{
 /// The most that the cluster keeps of one result.
 const RESULT_BYTES_MAX: usize = 16 << 10;
 
-pub async fn answer(call: &mut Call, time: Duration, wants_fresh: bool) -> Result<Response<Body>, Refusal> {
+/// Drops the cached answer, and gets a new one.
+pub async fn refresh(call: &mut Call, time: Duration) -> Result<Exchange, Refusal> {
     let (upstream, key) = (call.upstream.clone(), key::of_cache(call));
-    let forget = || upstream.context.client.invalidate_result(upstream.resource(), &key);
-    if wants_fresh {
-        forget().await?;
-    }
-    call.sharing = Sharing::Cluster(key.clone());
+    upstream.context.client.invalidate_result(upstream.resource(), &key).await?;
+    fetch(call, time).await
+}
+
+pub async fn fetch(call: &mut Call, time: Duration) -> Result<Exchange, Refusal> {
+    let (upstream, key) = (call.upstream.clone(), key::of_cache(call));
+    (call.sharing.cache_key, call.sharing.is_cached) = (Some(key.clone()), true);
     let mut fetched = vendor::fetch(call).await?;
     // The route kept answers for longer when this one was stored.
     if matches!(&fetched, Fetched::Cache(result) if result.age > time) {
-        forget().await?;
+        upstream.context.client.invalidate_result(upstream.resource(), &key).await?;
         fetched = vendor::fetch(call).await?;
     }
     match fetched {
-        Fetched::Vendor(exchange) => {
-            let result = store(&upstream, keepable(&exchange), time).await;
-            Ok(relay(call, *exchange, result.map(|result| (result, time))))
+        Fetched::Vendor(mut exchange) => {
+            exchange.kept = store(&upstream, keepable(&exchange), time).await.map(|result| (result, time));
+            Ok(*exchange)
         }
-        Fetched::Cache(result) => {
-            let exchange = load(call, result, wants_fresh).await?;
-            Ok(relay(call, exchange, None))
-        }
+        Fetched::Cache(result) => load(call, result).await,
     }
 }
 
 /// The encoded answer, if it is a complete success.
-fn keepable(Exchange { response, ticket }: &Exchange) -> Option<Vec<u8>> {
+fn keepable(Exchange { response, ticket, .. }: &Exchange) -> Option<Vec<u8>> {
     let is_served = matches!(response.status(), StatusCode::OK | StatusCode::NO_CONTENT) && ticket.is_some();
     Stored::of(response).filter(|_| is_served).map(|stored| stored.encode_to_vec())
 }
@@ -71,7 +69,7 @@ async fn store(upstream: &Upstream, answer: Option<Vec<u8>>, time: Duration) -> 
         .then(|| Stored::in_file(file).encode_to_vec())
 }
 
-async fn load(call: &mut Call, result: SharedResult, wants_fresh: bool) -> Result<Exchange, Refusal> {
+async fn load(call: &mut Call, result: SharedResult) -> Result<Exchange, Refusal> {
     let disk = call.upstream.context.disk.clone();
     let mut stored = Stored::decode(result.bytes.as_slice()).unwrap_or_default();
     let file = stored.file.clone();
@@ -80,13 +78,12 @@ async fn load(call: &mut Call, result: SharedResult, wants_fresh: bool) -> Resul
     {
         stored = Stored::decode(bytes).unwrap_or_default();
     }
-    let cached: Option<Response<Buffered>> = stored.into_response().filter(|_| !wants_fresh);
-    if let Some(mut response) = cached {
+    if let Some(mut response) = stored.into_response() {
         response.headers_mut().insert(AGE, result.age.as_secs().into());
         call.summary.source = Source::Cache;
-        return Ok(Exchange { response, ticket: None });
+        return Ok(Exchange::without_permit(response));
     }
-    call.sharing = Sharing::Disk;
+    call.sharing.cache_key = None;
     let exchange = alone(call).await?;
     if let (Some(disk), Some(answer)) = (disk, keepable(&exchange)) {
         disk.write(file, answer).await;
@@ -94,15 +91,9 @@ async fn load(call: &mut Call, result: SharedResult, wants_fresh: bool) -> Resul
     Ok(exchange)
 }
 
-/// Drops what a write through the proxy has made stale.
-pub fn forget_written(call: &Call) -> impl Future<Output = ()> + use<> {
-    let was_granted = !call.summary.permit_id.is_empty();
-    let stale = (was_granted && call.upstream.config.has_cache())
-        .then(|| (call.upstream.clone(), key::written_by(call)));
-    async move {
-        let Some((upstream, prefix)) = stale else { return };
-        if let Err(error) = upstream.context.client.invalidate_results(upstream.resource(), &prefix).await {
-            warn!(resource = upstream.resource(), %error, "cached answers were not dropped after a write");
-        }
-    }
+/// Drops the answers whose keys begin with these prefixes, and returns how many there were.
+pub async fn forget(upstream: &Upstream, prefixes: &BTreeSet<String>) -> Result<u64, Error> {
+    let client = &upstream.context.client;
+    let dropped = prefixes.iter().map(|prefix| client.invalidate_results(upstream.resource(), prefix));
+    Ok(try_join_all(dropped).await?.iter().sum())
 }

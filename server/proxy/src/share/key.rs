@@ -3,7 +3,7 @@
 //! Every header counts, except those that are known to say nothing about the answer. So a credential in a header that the proxy has
 //! never heard of still keeps two callers apart.
 
-use std::fmt::Write;
+use std::{collections::BTreeSet, fmt::Write};
 
 use http::{Method, Uri};
 use ring::digest::{Context, SHA256, digest};
@@ -33,7 +33,13 @@ const IRRELEVANT_PREFIXES: [&str; 5] =
     ["x-stainless-", "x-forwarded-", "x-amzn-trace-", "x-datadog-", "x-b3-"];
 
 /// What the keys of answers begin with that are not about one record: lists, searches and queries.
-pub const LISTS: &str = "http/-/";
+const LISTS: &str = "http/-/";
+
+/// What the keys of all answers begin with.
+pub const ALL: &str = "http/";
+
+/// With more records, it is cheaper to drop everything.
+const RECORDS_MAX: usize = 500;
 
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
@@ -78,16 +84,22 @@ pub fn of_cache(call: &Call) -> String {
     format!("{prefix}{}/{}", of_path(call), hex(&hash(call, call.route.shared == Some(true), &[])))
 }
 
-/// The prefix of the answers that a write makes stale: those about its record, or else those for its path.
-pub fn written_by(call: &Call) -> String {
-    record_in(&call.target).map_or_else(|| format!("{LISTS}{}/", of_path(call)), of_record)
+/// The prefix of the answers for this call's path, if that names no record.
+pub fn of_list(call: &Call) -> String {
+    format!("{LISTS}{}/", of_path(call))
+}
+
+/// The prefixes of the answers about these records, and of all lists, because those may contain them.
+pub fn about(ids: &[String]) -> BTreeSet<String> {
+    let prefixes: BTreeSet<_> = ids.iter().map(|id| of_record(id)).chain([LISTS.to_owned()]).collect();
+    if prefixes.len() > RECORDS_MAX { [ALL.to_owned()].into() } else { prefixes }
 }
 
 fn of_path(call: &Call) -> String {
     hex(&digest(&SHA256, call.target.path().trim_end_matches('/').as_bytes()).as_ref()[..8])
 }
 
-pub fn of_record(id: &str) -> String {
+fn of_record(id: &str) -> String {
     // Salesforce's ids have 15 characters, and may have a checksum of three.
     format!("http/{}/", if is_number(id) { id } else { id.get(..15).unwrap_or(id) })
 }

@@ -2,11 +2,10 @@
 //!
 //! A webhook drops the answers about its records, and all lists and searches, because those may contain them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
@@ -15,7 +14,7 @@ use serde_json::Value;
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::key;
+use super::{cache, key};
 use crate::{
     body::{Body, Buffered},
     call::{headers::text, public_url},
@@ -29,9 +28,6 @@ pub const WEBHOOKS: &str = "/_webhooks";
 
 /// Both vendors send up to 100 records in one message.
 const BODY_BYTES_MAX: usize = 1 << 20;
-
-/// With more records, it is cheaper to drop everything.
-const RECORDS_MAX: usize = 500;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -65,20 +61,12 @@ pub async fn accept_webhook(upstream: &Upstream, request: Request<Body>) -> Resu
     let ids = if is_xml { ids_in_xml(&String::from_utf8_lossy(&body)) } else { ids_in_json(&body) };
     let ids =
         ids.ok_or_else(|| Refusal::invalid("the webhook names no record in HubSpot's or Salesforce's form"))?;
-    let mut prefixes: BTreeSet<_> =
-        ids.iter().map(|id| key::of_record(id)).chain([key::LISTS.to_owned()]).collect();
-    if prefixes.len() > RECORDS_MAX {
-        prefixes = ["http/".to_owned()].into();
-    }
     upstream.flights.note_write();
-    let client = &upstream.context.client;
-    let dropped =
-        try_join_all(prefixes.iter().map(|prefix| client.invalidate_results(upstream.resource(), prefix)))
-            .await?;
+    let dropped = cache::forget(upstream, &key::about(&ids)).await?;
 
     let (media_type, text) = match is_xml {
         true => ("text/xml", ACKNOWLEDGEMENT.to_owned()),
-        false => ("application/json", format!("{{\"dropped\": {}}}\n", dropped.iter().sum::<u64>())),
+        false => ("application/json", format!("{{\"dropped\": {dropped}}}\n")),
     };
     let mut response = Response::new(Buffered::from(Bytes::from(text)).boxed_unsync());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));

@@ -94,5 +94,5 @@ impl Lanes {
 }
 
 fn needs_own_permit(call: &Call) -> bool {
-    !call.amounts.is_empty() || call.sharing.cache_key().is_some()
+    !call.amounts.is_empty() || call.sharing.cache_key.is_some()
 }

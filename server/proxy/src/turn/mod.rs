@@ -37,7 +37,10 @@ async fn ask(call: &mut Call) -> Result<Turn, Refusal> {
     let upstream = call.upstream.clone();
     if let Some(prefetch) = Lanes::find(call) {
         match prefetch.take().await {
-            Ok(permit) => return Ok(Turn::Granted(Ticket::prefetched(call, permit))),
+            Ok(permit) => {
+                upstream.waiters.served();
+                return Ok(Turn::Granted(Ticket::prefetched(call, permit)));
+            }
             Err(_) => upstream.lanes.close(&call.labels),
         }
     }
@@ -81,7 +84,7 @@ async fn queue(call: &mut Call, denial: &Denial) -> Result<Coalesced, Refusal> {
 }
 
 fn decide(call: &Call, request: Acquire) -> impl Future<Output = Result<Coalesced, Error>> + use<> {
-    let key = call.sharing.cache_key().map(str::to_owned);
+    let key = call.sharing.cache_key.clone();
     async move {
         match key {
             Some(key) => request.coalesce(key).await,
@@ -94,7 +97,7 @@ fn request(call: &Call) -> Acquire {
     let labels = &call.labels;
     let mut request = call.upstream.context.client.acquire(call.upstream.resource());
     request = request.operation(&labels.operation).consumer(&labels.consumer).subject(&labels.subject);
-    request = request.key(&labels.key).priority(labels.priority);
+    request = request.key(&labels.key).priority(labels.priority).give_back_if_unknown();
     if let Some(cost) = labels.cost {
         request = request.cost(cost);
     }

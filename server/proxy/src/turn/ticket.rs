@@ -19,6 +19,10 @@ pub struct Ticket {
     /// The preset that reads the answer; empty for the resource's own.
     vendor: String,
     id: String,
+    cache_key: Option<String>,
+    /// The dimensions in which the permit has an amount.
+    reserved: Vec<String>,
+    has_tokens: bool,
     pub key: String,
     /// One of the two is there until the ticket ends.
     permit: Option<Permit>,
@@ -50,6 +54,9 @@ impl Ticket {
             labels: call.labels.clone(),
             vendor: preset.map(|preset| preset.vendor.clone()).unwrap_or_default(),
             id: id.to_owned(),
+            reserved: call.amounts.iter().map(|(dimension, _)| dimension.clone()).collect(),
+            has_tokens: call.route.usage.is_some(),
+            cache_key: call.sharing.cache_key.clone(),
             key: key.to_owned(),
             permit: None,
             prefetched: None,
@@ -75,10 +82,14 @@ impl Ticket {
     }
 
     /// The call was not sent. `NotSent` would tell the cluster that callers send late, and it would lower the rate for a minute.
-    pub fn give_back(self, reserved: &[(String, u64)]) {
-        let nothing =
-            |release: Release| reserved.iter().fold(release.cost(0), |it, (name, _)| it.amount(name, 0));
-        self.end(Outcome::Unknown, nothing);
+    pub fn give_back(mut self) {
+        if let Some(permit) = self.permit.take() {
+            self.without_amounts(permit.release().outcome(Outcome::Unknown).cost(0)).detach();
+        }
+    }
+
+    fn without_amounts(&self, release: Release) -> Release {
+        self.reserved.iter().fold(release, |release, dimension| release.amount(dimension, 0))
     }
 
     /// Releases the permit in the background. `complete` adds what only the caller knows.
@@ -115,6 +126,8 @@ impl Ticket {
             let Observation::Answered(answer) = observation else {
                 return release.send().await.ok()?.understood;
             };
+            // A model that answers with an error has used no tokens.
+            let release = if self.has_tokens { self.without_amounts(release) } else { release };
             // A permit that the cluster has forgotten cannot carry the answer.
             if let Some(understood) =
                 release.answer(&self.vendor, answer.clone()).send().await.ok()?.understood
@@ -148,6 +161,13 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         if self.is_unanswered && self.holds_slots() {
             self.permit.take().map(Permit::detach);
+            // The next call for the same answer must not wait for that lease, too.
+            if let Some(key) = self.cache_key.take() {
+                let upstream = self.upstream.clone();
+                tokio::spawn(async move {
+                    upstream.context.client.invalidate_result(upstream.resource(), &key).await
+                });
+            }
         }
     }
 }

@@ -1,0 +1,155 @@
+"""A vendor whose answers a test writes, a resource, and proxies in front of it."""
+
+import itertools
+import subprocess
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from email.message import Message
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+from processes import PATIENCE_S, Cluster, eventually, free_address, get, running
+from upstream import window
+
+ROOMY = window("calls", 500, "1h")
+ONE_SLOT = '\n[[resource.limit]]\nname = "slot"\nkind = "concurrency"\nslots = 1\n'
+
+_numbers = itertools.count(1)
+
+
+class Call(BaseHTTPRequestHandler):
+    """A call as the vendor gets it."""
+
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: "ScriptedVendor"
+
+    def serve(self) -> None:
+        self.body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        self.server.calls.append((self.command, self.path, self.headers))
+        with suppress(ConnectionError):
+            self.server.script(self)
+
+    do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = serve
+
+    def begin(self, status: int, headers: Mapping[str, str]) -> None:
+        self.send_response(status)
+        for name, value in {"content-type": "application/json", **headers}.items():
+            self.send_header(name, value)
+        self.end_headers()
+
+    def answer(self, body: bytes = b"{}", status: int = 200, headers: Mapping[str, str] = {}) -> None:
+        self.begin(status, {"content-length": str(len(body)), **headers})
+        self.wfile.write(b"" if self.command == "HEAD" else body)
+
+    def stream(self, parts: Iterator[bytes], headers: Mapping[str, str] = {}, end: bytes = b"0\r\n\r\n") -> None:
+        self.begin(200, {"transfer-encoding": "chunked", **headers})
+        for part in parts:
+            self.wfile.write(b"%x\r\n%s\r\n" % (len(part), part))
+        self.wfile.write(end)
+        self.close_connection = not end
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+class ScriptedVendor(ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Call)
+        self.origin = f"http://127.0.0.1:{self.server_port}"
+        self.calls: list[tuple[str, str, Message]] = []
+        self.script: Callable[[Call], None] = Call.answer
+        self.gate = threading.Event()
+        """For scripts that hold an answer back."""
+
+    def paths(self) -> list[str]:
+        return [path for _, path, _ in self.calls]
+
+
+@dataclass(frozen=True)
+class Answer:
+    status: int
+    headers: Message
+    body: bytes
+
+
+@dataclass(frozen=True)
+class RunningProxy:
+    address: str
+    http: str
+    prefix: str
+    process: subprocess.Popen[bytes]
+    log: Path
+
+    def send(self, path: str, method: str = "GET", body: bytes | None = None, **headers: str) -> HTTPConnection:
+        connection = HTTPConnection(self.address, timeout=PATIENCE_S)
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        connection.request(method, path if path.startswith("/_") else self.prefix + path, body, named)
+        return connection
+
+    def call(self, path: str = "/", method: str = "GET", body: bytes | None = None, **headers: str) -> Answer:
+        with self.send(path, method, body, **headers).getresponse() as response:
+            return Answer(response.status, response.headers, response.read())
+
+    def watch(self, path: str, **headers: str) -> Answer:
+        connection = HTTPConnection(self.http, timeout=PATIENCE_S)
+        connection.request("GET", path, headers=headers)
+        with connection.getresponse() as response:
+            return Answer(response.status, response.headers, response.read())
+
+    def has_waiting(self, count: int) -> bool:
+        return eventually(lambda: f" {count} waiting".encode() in self.watch("/healthz").body)
+
+
+class Rig(ExitStack):
+    def __init__(self, cluster: Cluster, directory: Path) -> None:
+        super().__init__()
+        self.cluster, self.directory, self.vendor = cluster, directory, ScriptedVendor()
+        self.resource = f"rig/{next(_numbers)}"
+        self.threads = self.enter_context(ThreadPoolExecutor(32))
+        threading.Thread(target=self.vendor.serve_forever, args=(0.02,), daemon=True).start()
+        self.callback(self.vendor.server_close)
+        self.callback(self.vendor.shutdown)
+        self.callback(self.vendor.gate.set)
+
+    def start(self, definition: str = ROOMY, config: str = "", *flags: str, origin: str = "") -> RunningProxy:
+        """`config` is the rest of the upstream's table."""
+        self.cluster.define(self.resource, definition)
+        address, http = free_address(), free_address()
+        file, log = self.directory / f"{address}.toml", self.directory / f"{address}.log"
+        private = "" if origin else "allow_private = true"
+        table = f'resource = "{self.resource}"\norigin = "{origin or self.vendor.origin}"\n{private}'
+        file.write_text(f"[[upstream]]\n{table}\n{config}")
+        places = [f"--listen={address}", f"--listen-http={http}", f"--cache-dir={self.directory / address}"]
+        arguments = ["proxy", f"--config={file}", f"--nodes={self.cluster.nodes}", *places, *flags]
+        process = self.enter_context(running(log, *arguments))
+        eventually(lambda: process.poll() is not None or get(f"http://{http}/readyz") is not None)
+        assert process.poll() is None, log.read_text()
+        return RunningProxy(address, http, f"/{self.resource}", process, log)
+
+    def later(self, call: Callable[..., Answer], *arguments: Any, **headers: str) -> Future[Answer]:
+        return self.threads.submit(call, *arguments, **headers)
+
+    def hold_answers(self) -> None:
+        def held(call: Call) -> None:
+            self.vendor.gate.wait(PATIENCE_S)
+            call.answer()
+
+        self.vendor.script = held
+
+    def has_calls(self, count: int) -> bool:
+        return eventually(lambda: len(self.vendor.calls) == count)
+
+    def has_used(self, limit: str, amount: int) -> bool:
+        return eventually(lambda: self.cluster.used(self.resource)[limit] == amount)
+
+    def secret(self, name: str, text: str, encoding: str = "utf-8") -> Path:
+        (self.directory / name).write_text(text, encoding)
+        return self.directory / name

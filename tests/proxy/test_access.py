@@ -1,0 +1,137 @@
+"""Who may call, where calls may go, and what stays secret."""
+
+import os
+import socket
+import subprocess
+
+import pytest
+
+from processes import PATIENCE_S, eventually, free_address
+from rig import ROOMY, ScriptedVendor
+from upstream import window
+
+
+def token(rig, name, *flags):
+    created = rig.cluster.command("token", "create", f"{name}-{rig.resource.replace('/', '-')}", *flags)
+    return created["secret"]
+
+
+def test_a_tool_holds_only_a_token_and_secrets_appear_nowhere(rig):
+    file = rig.secret("vendor.token", "pat-secret-1\r\n", "utf-16")
+    per_consumer = ROOMY + 'scope = "consumer"\n'
+    flags = ["--require-tokens", "--log-level=info,tollgate_proxy=trace"]
+    proxy = rig.start(per_consumer, f'[[upstream.credential]]\nfile = "{file}"\n', *flags)
+    mine = token(rig, "clay", f"--resource={rig.resource}", "--allow=permits", "--consumer=enrichment")
+    foreign = token(rig, "other", "--resource=other/**", "--allow=permits")
+    reader = token(rig, "reader", "--resource=**", "--allow=reading")
+    for headers, status in [
+        ({}, 401),
+        ({"authorization": "Bearer tollgate_invented"}, 401),
+        ({"authorization": f"Bearer {foreign}"}, 403),
+        ({"authorization": f"Bearer {reader}"}, 403),
+        ({"tollgate_token": mine, "tollgate_consumer": "crm"}, 403),
+    ]:
+        assert proxy.call(**headers).status == status, headers
+    assert rig.vendor.calls == []
+
+    for headers in [{"authorization": f"Bearer {mine}"}, {"x_api_key": mine}, {"tollgate_token": mine}]:
+        assert proxy.call("/?hapikey=in-the-query", **headers).status == 200
+        assert rig.vendor.calls[-1][2]["authorization"] == "Bearer pat-secret-1"
+        assert mine not in str(rig.vendor.calls[-1][2])
+    assert "enrichment" in str(rig.cluster.command("resource", "usage", rig.resource))
+
+    file.write_text("pat-secret-2")
+    assert eventually(lambda: proxy.call(x_api_key=mine) and "pat-secret-2" in str(rig.vendor.calls[-1][2]))
+    rig.cluster.command("token", "revoke", f"clay-{rig.resource.replace('/', '-')}")
+    assert eventually(lambda: proxy.call(x_api_key=mine).status == 401)
+
+    assert proxy.watch("/metrics").status == 401
+    metrics = proxy.watch("/metrics", authorization=f"Bearer {reader}")
+    shown = metrics.body.decode() + proxy.log.read_text()
+    assert "tollgate_proxy_calls_total" in shown and "a call is answered" in shown
+    assert not [secret for secret in (mine, "pat-secret", "in-the-query") if secret in shown]
+
+
+def test_callers_count_as_the_user_that_the_vendor_sees(rig):
+    per_user = window("user", 1, "1h") + 'scope = "subject"\n'
+    passing = rig.start(per_user)
+    shown = ["Bearer one", "token one", "Bearer two"]
+    assert [passing.call(authorization=credential).status for credential in shown] == [200, 429, 200]
+    adding = rig.start(per_user, f'[[upstream.credential]]\nfile = "{rig.secret("token", "pat")}"\n')
+    assert [adding.call(authorization=credential).status for credential in shown] == [200, 429, 429]
+
+
+def test_what_cannot_be_counted_is_refused(rig):
+    proxy = rig.start()
+    for request, status, words in [
+        (f"CONNECT {rig.vendor.origin.removeprefix('http://')} HTTP/1.1", 501, "inside a tunnel"),
+        (f"GET {proxy.prefix}/ HTTP/1.1\r\nconnection: upgrade\r\nupgrade: WebSocket", 501, "inside a tunnel"),
+        (f"GET {rig.vendor.origin}{proxy.prefix}/ HTTP/1.1", 501, "cannot name a host"),
+        (f"TRACE {proxy.prefix}/ HTTP/1.1", 501, "TRACE"),
+        (f"GET {proxy.prefix}/a/%2e%2e/search HTTP/1.1", 400, "segments"),
+        (f"GET {proxy.prefix}0/ HTTP/1.1", 404, proxy.prefix),
+        (f"GET {proxy.prefix}/ HTTP/1.1\r\ntollgate-priority: now", 400, "Tollgate-Priority"),
+        (f"GET {proxy.prefix}/ HTTP/1.1\r\ntollgate-max-wait: soon", 400, "Tollgate-Max-Wait"),
+        (f"POST {proxy.prefix}/ HTTP/1.1\r\norigin: https://page.example", 403, "web pages"),
+        (f"GET {proxy.prefix}/ HTTP/1.1\r\nsec-fetch-site: cross-site", 403, "web pages"),
+    ]:
+        with socket.create_connection(tuple(proxy.address.split(":")), PATIENCE_S) as caller:
+            caller.sendall(f"{request}\r\nhost: localhost\r\nconnection: close\r\n\r\n".encode())
+            answer = caller.makefile("rb").read().decode()
+        assert answer.startswith(f"HTTP/1.1 {status}") and words in answer, answer
+    assert b"--allowed-host" in proxy.call(host="rebound.example").body
+    assert rig.vendor.calls == []
+
+
+def test_a_name_with_a_private_address_is_refused_when_it_connects(rig):
+    proxy = rig.start(origin=f"http://localhost:{rig.vendor.server_port}")
+    refused = proxy.call()
+    assert (refused.status, rig.vendor.calls) == (503, [])
+    assert b"--allow-private" in refused.body
+    assert rig.has_used("calls", 0)
+
+
+def test_a_redirect_is_passed_on(rig):
+    proxy = rig.start()
+    with ScriptedVendor() as elsewhere:
+        rig.vendor.script = lambda call: call.answer(b"", 302, {"location": f"{elsewhere.origin}/file"})
+        answer = proxy.call()
+        assert (answer.status, answer.headers["location"]) == (302, f"{elsewhere.origin}/file")
+
+
+def test_a_call_appears_in_its_trace_and_the_proxy_in_top(rig):
+    spans, trace = [], "0af7651916cd43dd8448eb211c80319c"
+    rig.vendor.script = lambda call: (spans.append(call.body), call.answer(b""))
+    proxy = rig.start(ROOMY, "", f"--traces-endpoint={rig.vendor.origin}")
+    proxy.call("/private-path", traceparent=f"00-{trace}-b7ad6b7169203331-01")
+    assert eventually(lambda: f"proxy {rig.resource}".encode() in b"".join(spans))
+    assert bytes.fromhex(trace) in b"".join(spans) and b"private-path" not in b"".join(spans)
+    assert eventually(lambda: f":{proxy.address.split(':')[1]}" in str(rig.cluster.command("top")))
+
+
+UPSTREAM = '[[upstream]]\nresource = "a/b"\norigin = "http://localhost:9"\n'
+
+
+@pytest.mark.parametrize(
+    ("arguments", "file", "words"),
+    [
+        ([], None, "tollgate proxy hubspot/acme"),
+        (["salesforce/acme"], None, "salesforce/acme=https://"),
+        (["HubSpot/Acme"], None, "lower-case"),
+        (["a/b=http://127.0.0.1:9"], None, "--allow-private"),
+        (["a/b=http://localhost:9"], UPSTREAM, "two upstreams"),
+        ([], UPSTREAM + "alow_private = true", "line 4"),
+        ([], UPSTREAM + 'preset = "hubspt"', "tollgate preset list"),
+        ([], UPSTREAM + '[[upstream.route]]\npath = "/**"\ncache = "1s"', "5s to 30d"),
+        ([], UPSTREAM + '[[upstream.credential]]\nfile = "absent.token"', "absent.token"),
+        (["--listen=0.0.0.0:0"], UPSTREAM + '[[upstream.credential]]\nfile = "a.token"', "--require-tokens"),
+    ],
+)
+def test_a_wrong_configuration_names_its_cure(cluster, tmp_path, arguments, file, words):
+    if file:
+        (tmp_path / "proxy.toml").write_text(file.replace("\n", "\r\n"), "utf-8-sig")
+    command = [os.environ["TOLLGATE"], "proxy", *arguments, *(["--config=proxy.toml"] if file else [])]
+    environment = {"TOLLGATE_PROXY_LISTEN": free_address(), "TOLLGATE_PROXY_LISTEN_HTTP": free_address()}
+    environment["TOLLGATE_NODES"] = cluster.nodes
+    done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, env=environment, timeout=PATIENCE_S)
+    assert (done.returncode, words in done.stderr) == (2, True), done.stderr

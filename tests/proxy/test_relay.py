@@ -1,0 +1,115 @@
+"""The answer is the vendor's."""
+
+import gzip
+import json
+import os
+import socket
+from http.client import IncompleteRead
+
+import pytest
+
+from processes import PATIENCE_S, eventually
+from rig import ONE_SLOT
+from upstream import window
+
+TOKENS = window("tokens", 10_000, "1h") + 'dimension = "tokens"\n'
+LLM = '[[upstream.route]]\npath = "/**"\nusage = "openai"\n'
+PROMPT = json.dumps({"p": "x" * 391, "max_tokens": 400}).encode()  # 101 tokens by its size
+
+
+def test_bytes_pass_unchanged_in_both_directions(rig):
+    proxy = rig.start()
+    rig.vendor.script = lambda call: call.answer(call.body, 201, {"content-type": "image/png", "set-cookie": "a=b"})
+    for size in (0, 10, 3_000_000):
+        upload = os.urandom(size)
+        answer = proxy.call("/a%2Fb?q=%20+", "POST", upload, authorization="Bearer mine", tollgate_consumer="crm")
+        assert (answer.status, answer.body, answer.headers["set-cookie"]) == (201, upload, "a=b")
+        assert answer.headers["content-length"] == str(size)
+    _, path, headers = rig.vendor.calls[-1]
+    assert (path, headers["authorization"], headers["tollgate-consumer"]) == ("/a%2Fb?q=%20+", "Bearer mine", None)
+    assert f"http://{headers['host']}" == rig.vendor.origin
+
+    packed = gzip.compress(json.dumps({"url": f"{rig.vendor.origin}/mine"}).encode())
+    rig.vendor.script = lambda call: call.answer(packed, headers={"content-encoding": "gzip"})
+    assert proxy.call(accept_encoding="br, gzip").body == packed
+    assert proxy.call("/", "HEAD").headers["content-length"] == str(len(packed))
+
+
+@pytest.mark.parametrize("records", [1, 50_000])
+@pytest.mark.parametrize("coding", ["identity", "gzip"])
+def test_links_to_the_vendor_point_to_the_proxy(rig, records, coding):
+    proxy = rig.start()
+    origin, base = rig.vendor.origin, f"http://{proxy.address}{proxy.prefix}"
+    results = [{"id": os.urandom(12).hex(), "url": f"{origin}/record"} for _ in range(records)]
+    page = json.dumps({"results": results, "paging": {"next": {"link": f"{origin}/list?after=2"}}}).encode()
+    headers = {"content-encoding": coding, "link": f'<{origin}/list?page=2>; rel="next"', "location": "/moved"}
+    rig.vendor.script = lambda call: call.answer(gzip.compress(page, 1) if coding == "gzip" else page, 200, headers)
+    answer = proxy.call("/list", accept_encoding=coding)
+    body = gzip.decompress(answer.body) if coding == "gzip" else answer.body
+    assert body == page.replace(f"{origin}/list".encode(), f"{base}/list".encode())
+    assert answer.headers["link"] == f'<{base}/list?page=2>; rel="next"'
+    assert answer.headers["location"] == f"{proxy.prefix}/moved"
+
+
+def test_a_stream_flows_holds_its_slot_and_keeps_its_trailers(rig):
+    def events():
+        yield b"data: first\n\n"
+        rig.vendor.gate.wait(PATIENCE_S)
+        yield b"data: last\n\n"
+
+    proxy = rig.start(ONE_SLOT)
+    headers = {"content-type": "text/event-stream", "trailer": "checksum"}
+    rig.vendor.script = lambda call: call.stream(events(), headers, end=b"0\r\nchecksum: 42\r\n\r\n")
+    with socket.create_connection(tuple(proxy.address.split(":")), PATIENCE_S) as caller:
+        caller.sendall(f"GET {proxy.prefix}/ HTTP/1.1\r\nhost: localhost\r\nte: trailers\r\n\r\n".encode())
+        lines = caller.makefile("rb")
+        assert b"data: first\n" in iter(lines.readline, b"")
+        assert rig.has_used("slot", 1)
+        assert proxy.call("/other", tollgate_max_wait="0s").status == 429
+        rig.vendor.gate.set()
+        assert b"checksum: 42\r\n" in iter(lines.readline, b"")
+    assert rig.has_used("slot", 0)
+
+
+def test_usage_settles_a_reservation_unless_the_stream_breaks_off(rig):
+    proxy = rig.start(TOKENS + ONE_SLOT, LLM)
+    headers = {"content-type": "text/event-stream"}
+    rig.vendor.script = lambda call: call.stream(iter([b'data: {"usage": null}\n\n']), headers, end=b"")
+    with pytest.raises(IncompleteRead):
+        proxy.call("/", "POST", PROMPT)
+    assert rig.has_used("slot", 0)
+    reserved = rig.cluster.used(rig.resource)["tokens"]
+    assert 500 < reserved < 510
+
+    usage = gzip.compress(b'{"usage": {"prompt_tokens": 90, "completion_tokens": 10}}')
+    rig.vendor.script = lambda call: call.answer(usage, headers={"content-encoding": "gzip"})
+    proxy.call("/", "POST", PROMPT, accept_encoding="gzip")
+    assert rig.has_used("tokens", reserved + 100)
+
+    # It has learnt that answers have 10 tokens, and no longer reserves `max_tokens`.
+    rig.hold_answers()
+    rig.later(proxy.call, "/", "POST", PROMPT)
+    assert rig.has_used("tokens", reserved + 100 + (reserved - 400) + 10)
+
+
+def test_a_spent_balance_takes_its_key_out_of_use(rig):
+    files = {key: rig.secret(key, f"sk-{key}") for key in ("spent", "paid")}
+    credentials = "".join(f'[[upstream.credential]]\nkey = "{key}"\nfile = "{at}"\n' for key, at in files.items())
+    proxy = rig.start('preset = "openai"\nkeys = ["spent", "paid"]\n', credentials)
+    error = b'{"error": {"type": "insufficient_quota", "code": "insufficient_quota"}}'
+    rig.vendor.script = lambda call: call.answer(*((error, 429) if "spent" in call.headers["authorization"] else ()))
+    assert proxy.call("/", "POST", b"{}", tollgate_key="spent").body == error
+    assert [proxy.call("/", "POST", b"{}").status for _ in range(5)] == [200] * 5
+    assert proxy.call("/", "POST", b"{}", tollgate_key="spent").headers["tollgate-error"] == "PAUSED"
+    rig.cluster.command("resource", "resume", rig.resource, "--key=spent")
+    assert proxy.call("/", "POST", b"{}", tollgate_key="spent").body == error
+
+
+def test_failures_of_the_vendor_are_named(rig):
+    proxy = rig.start(window("calls", 500, "1h"), "", "--vendor-timeout=200ms", "--max-wait=0s")
+    rig.hold_answers()
+    assert proxy.call().headers["tollgate-error"] == "VENDOR_TIMEOUT"
+    rig.vendor.shutdown()
+    rig.vendor.socket.close()
+    assert eventually(lambda: proxy.call().headers["tollgate-error"] == "VENDOR_UNREACHABLE")
+    assert 'source="proxy",status="5xx"}' in proxy.watch("/metrics").body.decode()

@@ -1,0 +1,157 @@
+"""Calls that need not be made."""
+
+import base64
+import hmac
+import json
+import os
+import time
+
+import pytest
+
+from processes import eventually
+from rig import ROOMY
+from upstream import window
+
+CACHE = '[[upstream.route]]\npath = "/companies/**"\ncache = "7d"\n'
+SHARED = '[[upstream.route]]\npath = "/public/**"\ncache = "1h"\nshared = true\n'
+
+
+def sources(proxy, *paths, **headers):
+    return [proxy.call(path, **headers).headers["tollgate-source"] for path in paths]
+
+
+def test_equal_gets_under_way_are_one_call_unless_a_write_came_between(rig):
+    proxy = rig.start()
+    rig.hold_answers()
+    held, rig.vendor.script = rig.vendor.script, lambda call: held(call) if call.command == "GET" else call.answer()
+    equal = [proxy.send("/a", authorization="one", user_agent=str(number)) for number in range(10)]
+    assert rig.has_calls(1)
+    others = [proxy.send("/a", authorization="two"), proxy.send("/a", authorization="one", x_tenant="7")]
+    assert rig.has_calls(3)
+    proxy.call("/a", "PUT", b"{}")
+    others.append(proxy.send("/a", authorization="one"))
+    assert rig.has_calls(5)
+    rig.vendor.gate.set()
+    responses = [connection.getresponse() for connection in equal + others]
+    assert {response.read() for response in responses} == {b"{}"}
+    assert [response.headers["tollgate-source"] for response in responses].count("coalesced") == 9
+    assert sources(proxy, "/a", authorization="one") == ["vendor"]
+
+
+def test_a_follower_is_served_when_the_first_caller_hangs_up(rig):
+    proxy = rig.start()
+    rig.hold_answers()
+    first = proxy.send("/a")
+    assert rig.has_calls(1)
+    second = proxy.send("/a")
+    first.close()
+    assert rig.has_calls(2)
+    rig.vendor.gate.set()
+    assert second.getresponse().status == 200
+
+
+def test_answers_are_kept_for_all_proxies_and_for_each_credential(rig):
+    proxy, other = rig.start(ROOMY, CACHE + SHARED), rig.start(ROOMY, CACHE + SHARED)
+    rig.vendor.script = lambda call: call.answer(b"%d" % len(rig.vendor.calls), 404 if "404" in call.path else 200)
+    assert sources(proxy, "/companies/1", "/companies/1", "/public/1") == ["vendor", "cache", "vendor"]
+    assert other.call("/companies/1").body == b"1"
+    assert sources(other, "/companies/1", "/public/1", authorization="other") == ["vendor", "cache"]
+    assert proxy.call("/companies/1", cache_control="no-cache").body == other.call("/companies/1").body == b"4"
+    assert sources(proxy, "/companies/404", "/companies/404", "/deals/1", "/deals/1") == ["vendor"] * 4
+    proxy.call("/companies/1", "PATCH", b"{}")
+    assert sources(other, "/companies/1") == ["vendor"]
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        ("/companies/42", b"{}"),
+        ("/companies/42/associations/contacts/9", b""),
+        ("/companies/batch/update", b'{"inputs": [{"id": "42", "properties": {"employees": 7}}]}'),
+        ("/companies/merge", b'{"objectIdToMerge": 42}'),
+    ],
+)
+def test_a_write_drops_the_records_that_it_names_and_the_lists(rig, path, body):
+    proxy, paths = rig.start(ROOMY, CACHE), ["/companies/42", "/companies?limit=5", "/companies/7"]
+    sources(proxy, *paths)
+    assert sources(proxy, *paths) == ["cache"] * 3
+    proxy.call(path, "POST", body)
+    assert sources(proxy, *paths) == ["vendor", "vendor", "cache"]
+
+
+def test_a_write_whose_caller_hangs_up_drops_its_record_too(rig):
+    proxy = rig.start(ROOMY, CACHE)
+    assert sources(proxy, "/companies/42", "/companies/42") == ["vendor", "cache"]
+    rig.hold_answers()
+    writer = proxy.send("/companies/42", "PATCH", b"{}")
+    assert rig.has_calls(2)
+    writer.close()
+    rig.vendor.script = lambda call: call.answer()
+    assert eventually(lambda: sources(proxy, "/companies/42") == ["vendor"])
+
+
+def test_equal_calls_of_a_cached_route_need_one_turn_even_for_an_error(rig):
+    proxy = rig.start(window("calls", 1, "1h"), CACHE)
+    rig.vendor.script = lambda call: (rig.vendor.gate.wait(), call.answer(status=404))
+    equal = [proxy.send("/companies/42") for _ in range(10)]
+    assert rig.has_calls(1) and proxy.call("/other").status == 429
+    rig.vendor.gate.set()
+    assert [connection.getresponse().status for connection in equal] == [404] * 10
+
+
+def test_an_error_for_one_credential_is_not_shared(rig):
+    proxy = rig.start(ROOMY, SHARED)
+    rig.vendor.script = lambda call: (rig.vendor.gate.wait(), call.answer(status=int(call.headers["authorization"])))
+    wrong = proxy.send("/public/1", authorization="401")
+    assert rig.has_calls(1)
+    right = proxy.send("/public/1", authorization="200")
+    assert proxy.watch("/livez").status == 200
+    rig.vendor.gate.set()
+    assert (wrong.getresponse().status, right.getresponse().status) == (401, 200)
+
+
+def test_a_broken_connection_does_not_block_its_answer_for_a_lease(rig):
+    slots = '[[resource.limit]]\nname = "slots"\nkind = "concurrency"\nslots = 5\nlease_default = "10m"\nlease_max = "10m"\n'
+    proxy = rig.start(slots, CACHE, "--max-wait=20s")
+    rig.vendor.script = lambda call: call.answer() if rig.vendor.calls[1:] else setattr(call, "close_connection", True)
+    assert proxy.call("/companies/42").status == 200
+    assert rig.has_used("slots", 1)
+
+
+def test_large_answers_lie_on_the_disk_within_its_bound(rig):
+    proxy, other = rig.start(ROOMY, CACHE, "--cache-size=250KiB"), rig.start(ROOMY, CACHE)
+    large = os.urandom(100_000)
+    rig.vendor.script = lambda call: call.answer(large)
+    assert sources(proxy, "/companies/1", "/companies/1") == sources(other, *["/companies/1"] * 2) == ["vendor", "cache"]
+    assert other.call("/companies/1").body == large
+    assert sources(proxy, "/companies/2", "/companies/3", "/companies/1") == ["vendor"] * 3
+    files = list((rig.directory / proxy.address).iterdir())
+    assert len(files) == 2
+    for file in files:
+        file.write_bytes(file.read_bytes()[:5_000])
+    assert proxy.call("/companies/1").body == large
+
+
+def hubspot(proxy, record, secret):
+    body, now = json.dumps([{"objectId": int(record)}]).encode(), str(int(time.time() * 1_000))
+    path = f"/_webhooks{proxy.prefix}"
+    signed = hmac.digest(secret.encode(), f"POSThttp://{proxy.address}{path}".encode() + body + now.encode(), "sha256")
+    signature = base64.b64encode(signed).decode()
+    return proxy.call(path, "POST", body, x_hubspot_signature_v3=signature, x_hubspot_request_timestamp=now)
+
+
+def salesforce(proxy, record, secret):
+    body = f"<Notification><Id>04l000000000001AAA</Id><sObject><sf:Id>{record}IAZ</sf:Id></sObject></Notification>"
+    return proxy.call(f"/_webhooks{proxy.prefix}?secret={secret}", "POST", body.encode())
+
+
+@pytest.mark.parametrize(("notify", "record"), [(hubspot, "42"), (salesforce, "001D000000IqhSL")])
+def test_a_webhook_drops_its_record_and_the_lists(rig, notify, record):
+    config = f'webhook_secret_file = "{rig.secret("webhook", "right")}"\n{CACHE}'
+    proxy, other = rig.start(ROOMY, config), rig.start(ROOMY, config)
+    paths = [f"/companies/{record}", "/companies", "/companies/7"]
+    sources(proxy, *paths)
+    assert notify(other, record, "wrong").status == 401
+    assert sources(proxy, *paths) == ["cache"] * 3
+    assert notify(other, record, "right").status == 200
+    assert sources(proxy, *paths) == ["vendor", "vendor", "cache"]

@@ -1,0 +1,106 @@
+"""How calls wait for their turn, and when they are refused instead."""
+
+import signal
+
+from processes import PATIENCE_S, eventually
+from rig import ONE_SLOT, ROOMY
+from upstream import window
+
+
+def test_a_turn_that_cannot_come_in_time_is_refused_without_waiting(rig):
+    proxy = rig.start(window("daily", 1, "24h"), "", "--max-wait=1h")
+    first = proxy.call()
+    assert (first.status, first.headers["tollgate-remaining"]) == (200, "daily=0")
+    assert proxy.watch("/healthz").status == 200
+    refused = proxy.call()
+    assert (refused.status, refused.headers["tollgate-error"]) == (429, "RATE_LIMITED")
+    assert 86_000 < int(refused.headers["retry-after"]) < 90_000
+    health = proxy.watch("/healthz")
+    assert (health.status, proxy.watch("/readyz").status) == (503, 200)
+    assert b"stalled: the next turn is" in health.body
+    assert len(rig.vendor.calls) == 1
+
+
+def test_the_calls_ahead_count_towards_the_wait(rig):
+    proxy = rig.start(window("slow", 1, "20m"), "", "--max-wait=50m")
+    proxy.call()
+    waiting = [proxy.send(f"/{number}") for number in range(2)]
+    assert proxy.has_waiting(2)
+    refused = proxy.call("/third")
+    assert refused.status == 429
+    assert 3_500 < int(refused.headers["retry-after"]) < 3_700
+    assert proxy.call("/urgent", tollgate_priority="high", x_stainless_read_timeout="600").status == 429
+    for connection in waiting:
+        connection.close()
+    assert proxy.has_waiting(0)
+
+
+def test_urgent_calls_go_first_and_callers_that_hang_up_leave(rig):
+    proxy = rig.start(ONE_SLOT + ROOMY)
+    rig.hold_answers()
+    answers = [rig.later(proxy.call, "/first")]
+    assert rig.has_calls(1)
+    answers.append(rig.later(proxy.call, "/low", tollgate_priority="low"))
+    assert proxy.has_waiting(1)
+    gone = proxy.send("/gone", "POST", iter([b"{}"]), tollgate_priority="high")
+    answers.append(rig.later(proxy.call, "/high", tollgate_priority="HIGH"))
+    assert proxy.has_waiting(3)
+    gone.close()
+    assert proxy.has_waiting(2)
+    rig.vendor.gate.set()
+    assert [answer.result().status for answer in answers] == [200, 200, 200]
+    assert rig.vendor.paths() == ["/first", "/high", "/low"]
+    assert float(answers[1].result().headers["tollgate-waited"]) > 0
+
+
+def test_only_what_is_idempotent_and_small_is_tried_again(rig):
+    proxy = rig.start()
+    rig.vendor.script = lambda call: call.answer(status=503 if rig.vendor.paths().count(call.path) == 1 else 200)
+    assert proxy.call("/get").status == proxy.call("/put", "PUT", b"{}").status == 200
+    assert proxy.call("/post", "POST", b"{}").status == proxy.call("/large", "PUT", bytes(100_000)).status == 503
+    assert proxy.call("/impatient", tollgate_max_wait="0").status == 503
+    assert rig.vendor.paths() == ["/get", "/get", "/put", "/put", "/post", "/large", "/impatient"]
+
+
+def test_a_vendors_refusal_reaches_the_other_proxies(rig):
+    proxy, other = rig.start(), rig.start()
+    rig.vendor.script = lambda call: call.answer(b'{"slow": "down"}', 429, {"retry-after": "600"})
+    refused = proxy.call("/", "POST", b"{}")
+    assert (refused.status, refused.body, refused.headers["tollgate-source"]) == (429, b'{"slow": "down"}', "vendor")
+    held = other.call()
+    assert (held.status, held.headers["tollgate-source"], len(rig.vendor.calls)) == (429, "proxy", 1)
+
+
+def test_frequent_calls_are_all_counted_though_they_share_permits(rig):
+    proxy = rig.start(window("calls", 1_000_000, "1h"))
+
+    def shares_permits():
+        answers = list(rig.threads.map(lambda _: proxy.call(cache_control="no-cache"), range(300)))
+        assert {answer.status for answer in answers} == {200}
+        return len({answer.headers["tollgate-remaining"] for answer in answers}) < 200
+
+    assert eventually(shares_permits)
+    assert rig.has_used("calls", len(rig.vendor.calls))
+    rig.cluster.command("resource", "pause", rig.resource)
+    assert eventually(lambda: proxy.call().headers["tollgate-error"] == "PAUSED")
+
+
+def test_after_sigterm_it_drains_and_open_calls_end(rig):
+    proxy = rig.start(ROOMY, "", "--drain=5m")
+    proxy.process.send_signal(signal.SIGTERM)
+    assert eventually(lambda: proxy.watch("/readyz").status == 503)
+    assert proxy.call().status == 200
+    proxy.process.send_signal(signal.SIGTERM)
+    assert proxy.process.wait(PATIENCE_S) == 0
+
+    proxy = rig.start(ONE_SLOT)
+    rig.hold_answers()
+    open_call = rig.later(proxy.call, "/open")
+    assert rig.has_calls(2)
+    waiting = rig.later(proxy.call, "/waiting")
+    assert proxy.has_waiting(1)
+    proxy.process.send_signal(signal.SIGTERM)
+    assert waiting.result().headers["tollgate-error"] == "SHUTTING_DOWN"
+    rig.vendor.gate.set()
+    assert (open_call.result().status, proxy.process.wait(PATIENCE_S)) == (200, 0)
+    assert rig.has_used("slot", 0)
