@@ -48,7 +48,8 @@ def test_a_tool_holds_only_a_token_and_secrets_appear_nowhere(rig):
     assert proxy.watch("/metrics").status == 401
     metrics = proxy.watch("/metrics", authorization=f"Bearer {reader}")
     shown = metrics.body.decode() + proxy.log.read_text()
-    assert "tollgate_proxy_calls_total" in shown and "a call is answered" in shown
+    assert "tollgate_proxy_calls_total" in shown
+    assert "a call is answered" in shown
     assert not [secret for secret in (mine, "pat-secret", "in-the-query") if secret in shown]
 
 
@@ -105,7 +106,8 @@ def test_a_call_appears_in_its_trace_and_the_proxy_in_top(rig):
     proxy = rig.start(ROOMY, "", f"--traces-endpoint={rig.vendor.origin}")
     proxy.call("/private-path", traceparent=f"00-{trace}-b7ad6b7169203331-01")
     assert eventually(lambda: f"proxy {rig.resource}".encode() in b"".join(spans))
-    assert bytes.fromhex(trace) in b"".join(spans) and b"private-path" not in b"".join(spans)
+    assert bytes.fromhex(trace) in b"".join(spans)
+    assert b"private-path" not in b"".join(spans)
     assert eventually(lambda: f":{proxy.address.split(':')[1]}" in str(rig.cluster.command("top")))
 
 

@@ -94,7 +94,8 @@ def test_equal_calls_of_a_cached_route_need_one_turn_even_for_an_error(rig):
     proxy = rig.start(window("calls", 1, "1h"), CACHE)
     rig.vendor.script = lambda call: (rig.vendor.gate.wait(), call.answer(status=404))
     equal = [proxy.send("/companies/42") for _ in range(10)]
-    assert rig.has_calls(1) and proxy.call("/other").status == 429
+    assert rig.has_calls(1)
+    assert proxy.call("/other").status == 429
     rig.vendor.gate.set()
     assert [connection.getresponse().status for connection in equal] == [404] * 10
 
@@ -115,7 +116,7 @@ def test_a_broken_connection_does_not_block_its_answer_for_a_lease(rig):
     proxy = rig.start(slots, CACHE, "--max-wait=20s")
     rig.vendor.script = lambda call: call.answer() if rig.vendor.calls[1:] else setattr(call, "close_connection", True)
     assert proxy.call("/companies/42").status == 200
-    assert rig.has_used("slots", 1)
+    assert rig.has_used("slots", 0)
 
 
 def test_large_answers_lie_on_the_disk_within_its_bound(rig):

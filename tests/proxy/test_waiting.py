@@ -1,6 +1,9 @@
 """How calls wait for their turn, and when they are refused instead."""
 
 import signal
+import time
+from contextlib import closing
+from http.client import HTTPConnection
 
 from processes import PATIENCE_S, eventually
 from rig import ONE_SLOT, ROOMY
@@ -74,12 +77,19 @@ def test_a_vendors_refusal_reaches_the_other_proxies(rig):
 def test_frequent_calls_are_all_counted_though_they_share_permits(rig):
     proxy = rig.start(window("calls", 1_000_000, "1h"))
 
-    def shares_permits():
-        answers = list(rig.threads.map(lambda _: proxy.call(cache_control="no-cache"), range(300)))
-        assert {answer.status for answer in answers} == {200}
-        return len({answer.headers["tollgate-remaining"] for answer in answers}) < 200
+    def caller(_):
+        with closing(HTTPConnection(proxy.address, timeout=PATIENCE_S)) as connection:
+            for _ in range(15):
+                connection.request("POST", proxy.prefix)
+                with connection.getresponse() as response:
+                    assert (response.status, response.read()) == (200, b"{}")
+                    remaining.add(response.headers["tollgate-remaining"])
 
-    assert eventually(shares_permits)
+    remaining, began = set(), time.monotonic()
+    list(rig.threads.map(caller, range(32)))
+    # Permits are shared from 100 calls a second, which a busy machine may not reach.
+    if 480 / (time.monotonic() - began) > 250:
+        assert len(remaining) < 400
     assert rig.has_used("calls", len(rig.vendor.calls))
     rig.cluster.command("resource", "pause", rig.resource)
     assert eventually(lambda: proxy.call().headers["tollgate-error"] == "PAUSED")

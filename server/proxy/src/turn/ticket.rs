@@ -19,7 +19,7 @@ pub struct Ticket {
     /// The preset that reads the answer; empty for the resource's own.
     vendor: String,
     id: String,
-    cache_key: Option<String>,
+    is_for_cache: bool,
     /// The dimensions in which the permit has an amount.
     reserved: Vec<String>,
     has_tokens: bool,
@@ -27,8 +27,7 @@ pub struct Ticket {
     /// One of the two is there until the ticket ends.
     permit: Option<Permit>,
     prefetched: Option<Prefetched>,
-    /// The vendor has the call, and has not answered. If the ticket is dropped now, its slots stay held until their lease ends,
-    /// because the vendor may still be at work.
+    /// The vendor has the call, and has not answered.
     pub is_unanswered: bool,
 }
 
@@ -56,7 +55,7 @@ impl Ticket {
             id: id.to_owned(),
             reserved: call.amounts.iter().map(|(dimension, _)| dimension.clone()).collect(),
             has_tokens: call.route.usage.is_some(),
-            cache_key: call.sharing.cache_key.clone(),
+            is_for_cache: call.sharing.cache_key.is_some(),
             key: key.to_owned(),
             permit: None,
             prefetched: None,
@@ -71,6 +70,12 @@ impl Ticket {
 
     pub fn holds_slots(&self) -> bool {
         self.permit.as_ref().is_some_and(|permit| !permit.slots().is_empty())
+    }
+
+    /// The vendor may still be at work on an unanswered call, so its slots stay held. A read for the cache is the exception,
+    /// because all proxies would wait for its answer until its lease ends.
+    fn is_left_to_its_lease(&self) -> bool {
+        self.is_unanswered && self.holds_slots() && !self.is_for_cache
     }
 
     /// Waits until its slots may belong to somebody else.
@@ -120,7 +125,7 @@ impl Ticket {
     /// Ends a call that has failed, and waits until the fleet knows. Returns what the cluster read in the answer.
     pub async fn fail(mut self, observation: &Observation) -> Option<Understood> {
         let report = self.report(observation);
-        let is_left_to_its_lease = self.is_unanswered && self.holds_slots();
+        let is_left_to_its_lease = self.is_left_to_its_lease();
         if let Some(permit) = self.permit.take_if(|_| !is_left_to_its_lease) {
             let release = permit.release().outcome(observation.outcome()).deadline(REPORT_DEADLINE);
             let Observation::Answered(answer) = observation else {
@@ -159,15 +164,8 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if self.is_unanswered && self.holds_slots() {
+        if self.is_left_to_its_lease() {
             self.permit.take().map(Permit::detach);
-            // The next call for the same answer must not wait for that lease, too.
-            if let Some(key) = self.cache_key.take() {
-                let upstream = self.upstream.clone();
-                tokio::spawn(async move {
-                    upstream.context.client.invalidate_result(upstream.resource(), &key).await
-                });
-            }
         }
     }
 }
