@@ -20,6 +20,8 @@ const AT_A_TIME: usize = 16;
 pub async fn first_page(client: &Client, prefix: &str) -> Result<GetOverviewResponse, Error> {
     match page(client, prefix, String::new()).await {
         Err(Error::Other(status)) if status.code() == Code::Unimplemented => one_by_one(client, prefix).await,
+        // In a client's first call, a node that does not know the call looks like a wrong address. A real mistake fails again.
+        Err(Error::Invalid { .. }) => one_by_one(client, prefix).await,
         read => read,
     }
 }
