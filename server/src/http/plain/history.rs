@@ -14,5 +14,5 @@ pub async fn history(asked: PlainRequest) -> PlainResult {
 /// A page of the audit log.
 pub async fn audit(asked: PlainRequest) -> PlainResult {
     let page = asked.call("HistoryService/ListAuditEvents").await?;
-    json_aside(move || shown::audit(&page)).await
+    Ok(aside::json(move || shown::audit(&page)).await)
 }
