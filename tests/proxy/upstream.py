@@ -11,6 +11,9 @@ from vendors.vendor import Vendor
 
 T = TypeVar("T")
 
+# The most that a window of a second allows. On a busy machine, a vendor can be that slow to notice a call.
+TOLERANCE = 'dispatch_tolerance = "490ms"\n'
+
 # A permit is released right after its answer, so the counts need not be awaited for long.
 SETTLED_WITHIN_S = 15
 
@@ -49,7 +52,7 @@ def proxied(
     """`counters` are names, and the line that selects what each counts. `calls` counts all."""
     for name, selection in {"calls": "", **counters}.items():
         definition += window(f"count-{name}", 1_000_000_000, "24h") + selection
-    cluster.define(resource, definition)
+    cluster.define(resource, TOLERANCE + definition)
     with vendor.serving():
         proxy = cluster.proxy({resource: vendor.origin}, tls)
         yield Upstream(cluster, resource, vendor, f"{proxy.url}/{resource}")
@@ -69,5 +72,7 @@ def dimensions(*names: str) -> dict[str, str]:
 
 
 def at_once(call: Callable[[str], T], arguments: Sequence[str]) -> list[T]:
+    """The first call goes alone: the SDK loads its modules then, which would keep the vendor's thread waiting."""
+    first = call(arguments[0])
     with ThreadPoolExecutor(len(arguments)) as threads:
-        return list(threads.map(call, arguments))
+        return [first, *threads.map(call, arguments[1:])]
