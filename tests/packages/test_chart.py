@@ -54,6 +54,7 @@ def test_kubernetes_accepts_the_objects(name: str) -> None:
     [
         ({"replicas": 1}, "founders=1"),
         ({"founders": 1}, "second cluster"),
+        ({"replicas": 6}, "second cluster"),
         ({"founders": 2}, "founders"),
         ({"replica": 5}, "replica"),
         ({"storage": {"size": "8 GB"}}, "size"),
@@ -83,6 +84,7 @@ def test_prometheus_scrapes_each_pod_once_with_its_token() -> None:
     (endpoint,) = monitor["endpoints"]
     assert endpoint["port"] in [port["name"] for port in service["spec"]["ports"]]
     assert endpoint["scheme"] == "https"
+    assert f"scrape_interval: {endpoint['interval']}\n" in (CHART.parents[1] / "alerts.yml").read_text()
     assert endpoint["authorization"] == {"credentials": {"name": "prometheus", "key": "token"}}
 
 
