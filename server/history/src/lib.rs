@@ -11,6 +11,7 @@
 
 pub mod audit;
 mod busiest;
+mod recent;
 mod series;
 mod view;
 
@@ -22,6 +23,7 @@ use self::{
     series::Series,
 };
 pub use self::{
+    recent::RecentFailures,
     series::Period,
     view::{ConsumerView, HistoryView, ResourceView},
 };

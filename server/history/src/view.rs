@@ -68,21 +68,7 @@ pub struct ConsumerView {
     pub cost: Vec<u64>,
 }
 
-/// Failures count as recent for five minutes.
-const RECENT_STEPS: u64 = Nanos::from_secs(5 * 60).0 / Period::Hour.step().0;
-
 impl History {
-    /// The resources with calls that failed at the vendor or timed out in the last five minutes, and the number of those calls.
-    pub fn recent_failures(&self, now: Stamp) -> impl Iterator<Item = (&ResourceName, u64)> {
-        let recent = move |series: &Series| series.sum_of_last(RECENT_STEPS, now.cluster);
-        let failures =
-            move |of: &ResourceHistory| recent(&of.server_errors).saturating_add(recent(&of.timeouts));
-        self.resources
-            .iter()
-            .map(move |(name, of)| (name, failures(of)))
-            .filter(|(_, failures)| *failures > 0)
-    }
-
     /// The counts of the period that ends at `now`, for one resource, or for all that match a pattern in `within`.
     /// Without patterns, all resources match.
     pub fn view(

@@ -25,17 +25,13 @@ pub async fn page(State(node): State<Node>, head: Parts) -> Response {
         let status = node.status.borrow();
         (status.leader, status.members.by_id.get(&node.id).map(|this| this.client_address.clone()))
     };
-    let (code, text, address) = match refused {
-        Some((code, problem)) => {
-            (code, problem, client_address.and_then(|address| with_called_host(&address, &head)))
-        }
-        None => {
-            let leader = leader.map_or_else(|| "none known".to_owned(), |leader| leader.to_string());
-            let about =
-                format!("Tollgate {VERSION}, node {} of cluster {}, leader {leader}", node.id, node.cluster);
-            (StatusCode::OK, format!("{about}\n\n{ROUTES}"), client_address)
-        }
-    };
+    let (code, text) = refused.unwrap_or_else(|| {
+        let leader = leader.map_or_else(|| "none known".to_owned(), |leader| leader.to_string());
+        let about =
+            format!("Tollgate {VERSION}, node {} of cluster {}, leader {leader}", node.id, node.cluster);
+        (StatusCode::OK, format!("{about}\n\n{ROUTES}"))
+    });
+    let address = client_address.and_then(|address| with_called_host(&address, &head));
     let dashboard = address.map(|address| format!("{}://{address}/", node.client_scheme));
     let challenge = (code == StatusCode::UNAUTHORIZED).then_some([(WWW_AUTHENTICATE, "Bearer")]);
     if head
@@ -56,7 +52,8 @@ pub async fn page(State(node): State<Node>, head: Parts) -> Response {
     (code, challenge, format!("{text}\n{}", link.unwrap_or_default())).into_response()
 }
 
-/// The port of `address` at the host that the request names: a stranger learns no other name of this node.
+/// The port of `address` at the host that the request names. The caller may not resolve the node's own name, and a stranger must not
+/// learn it.
 fn with_called_host(address: &str, head: &Parts) -> Option<String> {
     let header = || Authority::try_from(head.headers.get(HOST)?.as_bytes()).ok();
     let called = head.uri.authority().cloned().or_else(header)?;

@@ -61,7 +61,7 @@ impl Census {
         let source = Source {
             resources: figures.resources,
             queues: queues.into_iter().map(|queue| (queue.resource.clone(), queue)).collect(),
-            failures: figures.failures.into_iter().collect(),
+            failures: figures.failures,
             storage_full,
         };
         let mut entries: Vec<_> = source.resources.figures().map(|figures| source.entry(figures)).collect();

@@ -95,6 +95,9 @@ fn order_and_totals_are_over_all_pages_and_a_dead_node_has_its_reason() {
     cluster.wait_for(&format!("Dashboard: http://{}/", address_of(1)));
     let index = http(&cluster.http_addresses()[0], "GET /", "Accept: text/html\r\n", "");
     assert!(index.contains(&format!("<a href=\"http://{}/\">", address_of(1))), "{index}");
+    let by_name = |address: &str| address.replace("127.0.0.1", "localhost");
+    let index = http(&by_name(&cluster.http_addresses()[0]), "GET /", "", "");
+    assert!(index.contains(&format!("Dashboard: http://{}/", by_name(&address_of(1)))), "{index}");
 
     let health = |node: u64| status()["members"][node as usize - 1]["health"].clone();
     eventually("all are healthy", || (1..=3).all(|node| health(node) == "ok"));
@@ -104,6 +107,23 @@ fn order_and_totals_are_over_all_pages_and_a_dead_node_has_its_reason() {
     let warnings = seen()["warnings"].to_string();
     kill(cluster.process(leader), Signal::SIGCONT).unwrap();
     assert!(warnings.contains(&format!("no connection to node {leader} at 127.0.0.1")), "{warnings}");
+}
+
+#[test]
+fn a_failing_vendor_is_seen_among_more_resources_than_the_history_names() {
+    let cluster = Cluster::start();
+    let address = cluster.nodes().split(',').next().unwrap().to_owned();
+    let resources: Vec<_> = (0..130).map(|number| format!("t/{number}")).collect();
+    cluster.define(&resources.iter().map(|name| daily(name, 10)).collect::<String>());
+    for name in &resources {
+        let permit = post(&address, "/v1/permits", &json!({ "resource": name }));
+        let release = json!({ "permitId": permit["permit_id"], "outcome": "OUTCOME_SERVER_ERROR" });
+        post(&address, "/tollgate.v1.PermitService/ReleasePermit", &release);
+    }
+    eventually("all failures count", || {
+        let totals = &get(&address, "/v1/overview?prefix=t/")["totals"];
+        totals["failing"] == 130 && totals["failed_calls"] == 130
+    });
 }
 
 /// It ends with this value.

@@ -5,7 +5,7 @@
 mod audit;
 
 use proptest::{collection::vec, prelude::*};
-use tollgate_history::{History, HistoryView, Period, QueueLength, ResourceView};
+use tollgate_history::{History, HistoryView, Period, QueueLength, RecentFailures, ResourceView};
 use tollgate_limiter::*;
 
 const PERIODS: [Period; 3] = [Period::Hour, Period::Day, Period::Week];
@@ -158,5 +158,22 @@ fn a_snapshot_has_the_history() {
     let read: History = minicbor::decode(&minicbor::to_vec(&history).unwrap()).unwrap();
     for period in PERIODS {
         assert_eq!(all(&read, period, now), all(&history, period, now));
+    }
+}
+
+#[test]
+fn failures_are_recent_for_five_minutes_and_survive_a_start_from_a_snapshot() {
+    let (mut history, mut recent) = (History::default(), RecentFailures::default());
+    let failed = |outcome| CallChange { failure: Some(outcome), ..call("vendor", "", after(0)) };
+    let changes = [CallOutcome::ServerError, CallOutcome::Timeout, CallOutcome::Throttled].map(failed);
+    for time in [0, 100, 300] {
+        history.record_calls(after(time), &changes);
+        recent.record(after(time), &changes);
+    }
+    for (recent, history) in
+        [(&recent, &History::default()), (&RecentFailures::default(), &history), (&recent, &history)]
+    {
+        let counts = [300, 400, 600].map(|time| recent.counts(history, after(time)).into_values().next());
+        assert_eq!(counts, [Some(4), Some(2), None]);
     }
 }

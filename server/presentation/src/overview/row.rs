@@ -13,7 +13,7 @@ use crate::{
 /// From this share in use on, a limit that does not come back soon is nearly used up.
 pub const NEAR_PERCENT: u64 = 80;
 
-/// The row of a resource. `recent_failures` is the number of its failed calls in the last five minutes, by the history.
+/// The row of a resource. `recent_failures` is the number of its failed calls in the last five minutes.
 pub fn row(name: &str, usage: &GetResourceUsageResponse, recent_failures: u64) -> ResourceOverview {
     let counters = usage.limits.iter().flat_map(|limit| limit.counters.iter().map(move |of| (limit, of)));
     let fullest = counters.max_by_key(|(_, counter)| (is_near(counter), percent_used(counter)));

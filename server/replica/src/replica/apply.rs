@@ -96,6 +96,7 @@ impl<C> Replica<C> {
         let freed = self.freed_by(entry);
         let holders = Releases::holders(entry, self.machine.limiter());
         self.machine.apply(position, entry, &mut answers, &mut registered);
+        self.failures.record(self.machine.limiter().now().cluster, self.machine.limiter().call_changes());
         self.releases.record(entry, &answers, holders);
         if proposal.is_some() {
             self.report_vendor_calls(entry, &answers);

@@ -75,6 +75,7 @@ use raft::{
     RawNode, SnapshotStatus, StateRole,
     eraftpb::{Entry as RaftEntry, Message},
 };
+use tollgate_history::RecentFailures;
 use tollgate_limiter::{CommandResult, LogVersion, Nanos, Stamp, seeded_bug};
 
 use crate::{
@@ -164,6 +165,7 @@ pub struct Replica<C> {
     config: ReplicaConfig,
     node: RawNode<Log>,
     machine: Machine,
+    failures: RecentFailures,
     clock: ClusterClock,
     digests: Digests,
     leadership: Option<Leadership<C>>,
@@ -215,6 +217,7 @@ impl<C> Replica<C> {
             config,
             node,
             machine,
+            failures: RecentFailures::default(),
             digests,
             leadership: None,
             handover: None,

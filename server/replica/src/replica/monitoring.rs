@@ -1,5 +1,7 @@
 //! What a replica reports to monitoring, and what monitoring reads of it.
 
+use std::collections::BTreeMap;
+
 use tollgate_limiter::{ResourceName, ResourcesCopy};
 use tollgate_queue::{QueueTime, WaitingByPriority};
 
@@ -14,8 +16,8 @@ pub struct Figures {
     pub resources: ResourcesCopy,
     /// The requests that wait for each resource that has any. They wait only on a leader.
     pub waiting: Vec<(ResourceName, WaitingByPriority)>,
-    /// The calls that failed at the vendor in the last five minutes, for each resource that has any in its history.
-    pub failures: Vec<(ResourceName, u64)>,
+    /// The calls that failed at the vendor in the last five minutes, for each resource that has any.
+    pub failures: BTreeMap<ResourceName, u64>,
 }
 
 impl<C> Replica<C> {
@@ -25,11 +27,10 @@ impl<C> Replica<C> {
         let moment = QueueTime { monotonic: now.monotonic, stamp };
         let queues =
             self.leadership.iter().flat_map(|leadership| leadership.waiters.queue.by_priority(moment));
-        let failures = self.machine.history().recent_failures(stamp);
         Figures {
             resources: self.machine.limiter().copy_resources(stamp),
             waiting: queues.map(|(resource, waiting)| (resource.clone(), waiting)).collect(),
-            failures: failures.map(|(resource, failures)| (resource.clone(), failures)).collect(),
+            failures: self.failures.counts(self.machine.history(), stamp.cluster),
         }
     }
 
