@@ -6347,16 +6347,16 @@ pub struct Token {
     /// How long the token is valid, starting now. Absent: until you revoke it.
     #[prost(message, optional, tag = "6")]
     pub valid_for: ::core::option::Option<::prost_types::Duration>,
-    /// The percentage of the cluster's shared capacity that the token can use: 1 to 100, default 25. It applies to waiting
-    /// requests, permits with a lease, permits that can be settled, request ids, results, counter memory, and the
-    /// resources that the token creates. When the token reaches its share, the server evicts its oldest entries, or its
-    /// calls fail with TOKEN_QUOTA_EXCEEDED (QUEUE_FULL for waiting requests).
+    /// The percentage of the cluster's shared capacity that the token can use: 1 to 100. Default: the share of its team, or
+    /// 25 for a new team. It applies to waiting requests, permits with a lease, permits that can be settled, request ids,
+    /// results, counter memory, and the resources that the token creates. When the token reaches its share, the server
+    /// evicts its oldest entries, or its calls fail with TOKEN_QUOTA_EXCEEDED (QUEUE_FULL for waiting requests).
     #[prost(uint32, tag = "7")]
     pub share_percent: u32,
     /// The token's team, named like a token. Default: the token's name. Tokens of the same team have the same permits,
     /// shared results and request ids, and one share: that of the newest token. Without PERMISSION_ADMINISTRATION, a token
     /// cannot reach those of another team. A team loses them with its last token, so to rotate a token, create the new one
-    /// in the same team before you revoke the old one.
+    /// in the same team before you revoke the old one. Teams whose first token is from version 0.2.0 share their results.
     #[prost(string, tag = "8")]
     pub team: ::prost::alloc::string::String,
 }

@@ -41,7 +41,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     valid_for: Option<Duration>,
     /// The percentage of the cluster's shared capacity that the token can use, such as waiting requests, leases and results
-    /// [default: 25].
+    /// [default: its team's share, or 25].
     #[arg(long = "share", value_name = "PERCENT", default_value_t = 0, hide_default_value = true)]
     share_percent: u32,
     /// Authenticate with a client certificate for this DNS name instead of a secret.

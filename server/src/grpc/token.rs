@@ -65,7 +65,11 @@ impl Tokens {
         timeout: Duration,
     ) -> Result<v1::CreateTokenResponse, Failure> {
         let secret = secret::generate();
-        let token = token::token(request, secret::hash(&secret), clock::wall())?;
+        let states_share = request.token.as_ref().is_some_and(|token| token.share_percent > 0);
+        let mut token = token::token(request, secret::hash(&secret), clock::wall())?;
+        if !states_share && let Some(share) = self.share_of_team(token.team_name(), timeout).await? {
+            token.share_percent = share;
+        }
         let secret = if matches!(token.proof, Credential::Secret(_)) { secret } else { String::new() };
         let name = token.name.clone();
         match self.command(Command::CreateToken(Box::new(token)), timeout).await? {
@@ -75,6 +79,17 @@ impl Tokens {
             }
             other => Err(Failure::mismatch(&other)),
         }
+    }
+
+    /// The share of the team's newest token, if it has one.
+    async fn share_of_team(&self, team: &TokenName, timeout: Duration) -> Result<Option<u32>, Failure> {
+        // A task of its own has no bearer: creating a token does not need the permission to read.
+        let access = self.node.access.clone();
+        let caught_up = tokio::spawn(async move { access.catch_up(timeout).await }).await;
+        caught_up.unwrap_or(Err(ReplicaError::ShuttingDown))?;
+        let (tokens, now) = (self.node.status.borrow().tokens.clone(), clock::wall());
+        let mates = tokens.iter().filter(|(_, mate)| mate.team_name() == team && !mate.has_ended(now));
+        Ok(mates.last().map(|(_, mate)| mate.share_percent))
     }
 
     /// The leader decides whether the caller may read them, and this node has them all once it has caught up with the answer.

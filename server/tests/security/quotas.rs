@@ -9,7 +9,10 @@ use tollgate_client::{
 };
 use tollgate_server::config::Settings;
 
-use crate::cluster::{ADMINISTRATOR, Cluster, PATIENCE, create};
+use crate::{
+    cluster::{ADMINISTRATOR, Cluster, PATIENCE, create},
+    tokens::token,
+};
 
 /// One percent of the places in the waiting queue.
 const WAITING_MAX: usize = 2_000;
@@ -49,18 +52,23 @@ async fn one_tenant_waits_in_bounded_numbers_and_another_waits_beside_it() {
         })
         .collect();
     // The flood has arrived once one more is refused. Those of it that are refused come again, and take the place that this one leaves.
-    let one_more = acme.with_deadline(Duration::from_secs(5));
-    let refused = async {
-        loop {
-            match one_more.acquire("acme/crm").wait_up_to(Duration::from_secs(1)).await {
-                Err(Error::QueueFull { message, .. }) => return message,
-                answer => assert!(answer.is_err(), "{answer:?}"),
+    // Another token of the team has the same share, and finds it taken.
+    let mate = Token { team: "acme".to_owned(), ..token("acme-2", "acme/**", &[Permission::Permits]) };
+    let mate = cluster.bearer(1, &create(&administrator, mate).await);
+    for client in [acme, mate] {
+        let one_more = client.with_deadline(Duration::from_secs(5));
+        let refused = async {
+            loop {
+                match one_more.acquire("acme/crm").wait_up_to(Duration::from_secs(1)).await {
+                    Err(Error::QueueFull { message, .. }) => return message,
+                    answer => assert!(answer.is_err(), "{answer:?}"),
+                }
+                sleep(Duration::from_secs(3)).await;
             }
-            sleep(Duration::from_secs(3)).await;
-        }
-    };
-    let refused = timeout(PATIENCE, refused).await.unwrap();
-    assert!(refused.contains("token") && refused.contains("2000"), "{refused}");
+        };
+        let refused = timeout(PATIENCE, refused).await.unwrap();
+        assert!(refused.contains("token") && refused.contains("2000"), "{refused}");
+    }
     let metrics = cluster.metrics(1, ADMINISTRATOR).await;
     assert!(metrics.contains(r#"tollgate_token_quota_exceeded_total{token="acme"}"#), "{metrics}");
     let other = tokio::spawn(zeta.acquire("zeta/crm").wait_up_to(Duration::from_secs(600)).into_future());

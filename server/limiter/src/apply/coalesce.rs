@@ -14,7 +14,7 @@ use crate::{
     model::{
         Acquire, CallOutcome, CallResult, CoalesceKey, CommandError, CommandOutcome, CommandResult, Denial,
         DenialReason, InvalidateResults, Nanos, PermitId, Release, ResourceName, SharedResult, Stamp,
-        TokenId, Violation,
+        Violation,
     },
     state::{Kept, MAX_CALLS, MAX_RESULT_BYTES, Permit, ResourceState, ResultEnds},
 };
@@ -59,18 +59,14 @@ impl Limiter {
     }
 
     pub(super) fn invalidate_results(&mut self, order: &InvalidateResults) -> CommandResult {
+        let owner = order.team.map(|team| self.result_owner(team));
         let state = self.resources.get_mut(&order.resource).ok_or(CommandError::ResourceNotFound)?;
-        let concerns = |key: &CoalesceKey, team: Option<TokenId>| {
-            order.keys.contain(key) && (order.team.is_none() || order.team == team)
-        };
-        let results = state.coalesced.results().filter(|(key, kept)| concerns(key, kept.token));
+        let concerns =
+            |key: &CoalesceKey| order.keys.contain(key) && owner.is_none_or(|owner| owner == key.team());
+        let results = state.coalesced.results().filter(|(key, _)| concerns(key));
         let results: Vec<_> = results.map(|(key, kept)| (key.clone(), kept.until)).collect();
         if !state.coalesced.is_empty() {
-            // A call from before teams may be that of any team.
-            let is_old = |permit| Some(permit) <= self.last_before_teams;
-            state
-                .coalesced
-                .outdate(|key, permit| concerns(key, if is_old(permit) { order.team } else { key.team() }));
+            state.coalesced.outdate(concerns);
         }
         let mut invalidated = 0;
         for (key, until) in results {

@@ -69,7 +69,7 @@ use crate::{
     log_version::LogVersion,
     model::{
         CallChange, CircuitChange, CircuitState, ClusterTime, Command, CommandResult, PermitId, RequestId,
-        ResourceName, ResourcePattern, Stamp, StoredResource, Tokens,
+        ResourceName, ResourcePattern, Stamp, StoredResource, TokenId, Tokens,
     },
     state::{ByToken, Permits, READ_AHEAD, RequestIds, Resources, Restore, ResultEnds},
 };
@@ -120,6 +120,9 @@ pub struct Limiter {
     /// The last permit that was granted before [`LogVersion::TEAMS`], if there was one.
     #[n(12)]
     last_before_teams: Option<PermitId>,
+    /// The last token that was created before then, if there was one.
+    #[n(13)]
+    last_token_before_teams: Option<TokenId>,
     #[cbor(skip)]
     last_entry: LastEntry,
 }
@@ -163,8 +166,9 @@ impl Limiter {
 
     /// From here on, commands are applied by these rules. They never fall.
     pub fn follow_rules(&mut self, rules: LogVersion) {
-        if self.rules < LogVersion::TEAMS && rules >= LogVersion::TEAMS && self.permits_granted > 0 {
-            self.last_before_teams = Some(PermitId(self.permits_granted));
+        if self.rules < LogVersion::TEAMS && rules >= LogVersion::TEAMS {
+            self.last_before_teams = (self.permits_granted > 0).then_some(PermitId(self.permits_granted));
+            self.last_token_before_teams = self.tokens.last_created();
         }
         self.rules = self.rules.max(rules);
     }

@@ -204,7 +204,8 @@ impl Limiter {
         resources.insert(Shared::new(state.without_permits()));
         let (now, permits_granted) = (self.now, self.permits_granted);
         let counter_bytes = self.counter_bytes.without_tokens();
-        let empty = Limiter { last_before_teams: self.last_before_teams, ..Limiter::new(self.rules) };
+        let Limiter { last_before_teams, last_token_before_teams, .. } = *self;
+        let empty = Limiter { last_before_teams, last_token_before_teams, ..Limiter::new(self.rules) };
         Some(Limiter { now, permits_granted, resources, counter_bytes, ..empty })
     }
 

@@ -1,7 +1,7 @@
 //! Whose permits and shared results are. The leader checks by it what a token may do, before a command enters the log.
 //!
-//! Permits from before [`LogVersion::TEAMS`] belong to no team in particular, as they did then. Results from then stay with the token
-//! that stored them.
+//! Permits from before [`LogVersion::TEAMS`] belong to no team in particular, as they did then. The teams of the tokens from then
+//! keep sharing their results, because one service may invalidate what another stores.
 
 use super::Limiter;
 use crate::{
@@ -42,17 +42,15 @@ impl Limiter {
         self.rules < LogVersion::TEAMS || Some(permit) <= self.last_before_teams
     }
 
-    /// The key under which the request is coalesced: that of its team, unless a call or a result from before teams still serves it.
+    /// The team, if its results are its own. The older teams share theirs with each other, and with callers without a token.
+    pub(super) fn result_owner(&self, team: TokenId) -> Option<TokenId> {
+        (self.rules >= LogVersion::TEAMS && Some(team) > self.last_token_before_teams).then_some(team)
+    }
+
+    /// The key under which the request is coalesced.
     pub(super) fn call_key(&self, acquire: &Acquire) -> Option<CoalesceKey> {
         let key = acquire.coalesce_key.as_ref()?;
-        let Some(team) = acquire.token.filter(|_| self.rules >= LogVersion::TEAMS) else {
-            return Some(key.clone());
-        };
-        let now = self.now.cluster;
-        let is_served = self.resources.get(&acquire.resource).is_some_and(|state| {
-            state.coalesced.call(key, now).is_some_and(|call| self.predates_teams(call.permit))
-                || state.coalesced.result(key, now).is_some_and(|kept| kept.token == Some(team))
-        });
-        Some(if is_served { key.clone() } else { key.of_team(team) })
+        let owner = acquire.token.and_then(|team| self.result_owner(team));
+        Some(owner.map_or_else(|| key.clone(), |team| key.of_team(team)))
     }
 }

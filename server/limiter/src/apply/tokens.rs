@@ -10,7 +10,7 @@ impl Limiter {
     }
 
     /// How much a team may take of something of which there is so much. Without a token, nothing is kept for others.
-    pub(super) fn share(&self, team: Option<TokenId>, all: u64) -> u64 {
+    pub fn share(&self, team: Option<TokenId>, all: u64) -> u64 {
         team.and_then(|team| self.tokens.newest_of(team)).map_or(all, |token| token.share_of(all))
     }
 

@@ -101,7 +101,7 @@ pub struct InvalidateResults {
     /// Under which keys.
     #[n(1)]
     pub keys: CoalesceKeys,
-    /// Only those of this team; absent: those of everybody.
+    /// Only those that this team can read; absent: those of everybody.
     #[n(2)]
     pub team: Option<TokenId>,
 }

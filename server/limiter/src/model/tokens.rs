@@ -72,6 +72,10 @@ impl Tokens {
         self.0.by_id.len()
     }
 
+    pub(crate) fn last_created(&self) -> Option<TokenId> {
+        (!self.never_were()).then_some(TokenId(self.0.created))
+    }
+
     pub(crate) fn never_were(&self) -> bool {
         self.0.created == 0
     }

@@ -105,8 +105,8 @@ impl Coalesced {
     }
 
     /// Keeps the calls in flight from leaving a result in the cache. Takes time in proportion to the calls.
-    pub(crate) fn outdate(&mut self, which: impl Fn(&CoalesceKey, PermitId) -> bool) {
-        let outdated = self.calls.iter().filter(|(key, call)| which(key, call.permit));
+    pub(crate) fn outdate(&mut self, which: impl Fn(&CoalesceKey) -> bool) {
+        let outdated = self.calls.iter().filter(|(key, _)| which(key));
         for key in outdated.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             if let Some(call) = self.calls.get_mut(&key) {
                 call.is_outdated = true;

@@ -28,15 +28,15 @@ impl<C> Replica<C> {
         self.check(token, team, &mut call)?;
         name_team(team, &mut call);
         if call.wait().is_some() {
-            self.check_waiting(id, token)?;
+            self.check_waiting(team)?;
         }
         Ok(call)
     }
 
     /// Nobody takes all places in the waiting queue.
-    fn check_waiting(&self, id: TokenId, token: &Token) -> Result<(), Refused> {
-        let waiting = self.leadership.as_ref().map_or(0, |leadership| leadership.waiters.open.count(id));
-        let max = token.share_of(MAX_WAITERS as u64);
+    fn check_waiting(&self, team: TokenId) -> Result<(), Refused> {
+        let waiting = self.leadership.as_ref().map_or(0, |leadership| leadership.waiters.open.count(team));
+        let max = self.machine.limiter().share(Some(team), MAX_WAITERS as u64);
         match waiting < max {
             true => Ok(()),
             false => Err(Box::new(Err(queue_full(FullQueue::Token, max)))),

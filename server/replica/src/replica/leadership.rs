@@ -166,7 +166,8 @@ impl<C> Replica<C> {
                 (open.token, open.is_retry) = (token, attempt > 1);
                 if let Some(wait) = wait {
                     open.begin_wait(wait, now.monotonic);
-                    leadership.waiters.expect(open.number, token);
+                    let team = token.map(|id| self.machine.limiter().tokens().team(id));
+                    leadership.waiters.expect(open.number, team);
                 }
                 leadership.queue.push_back((command, Some(open)));
             }

@@ -83,8 +83,8 @@ impl<C> Waiters<C> {
     }
 
     /// A request that may wait has arrived.
-    pub fn expect(&mut self, number: CallNumber, token: Option<TokenId>) {
-        self.open.set(number, None, token);
+    pub fn expect(&mut self, number: CallNumber, team: Option<TokenId>) {
+        self.open.set(number, None, team);
     }
 
     /// Whether the caller still wants the reply. Only the cancellation of requests that may wait is reported here.

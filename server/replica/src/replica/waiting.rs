@@ -69,13 +69,13 @@ impl<C> Replica<C> {
         if call.has_waited_before() {
             waiters.returning.arrive(named(&acquire), moment.monotonic);
         }
-        let (number, token) = (call.may_wait().then_some(call.number), call.token);
+        let (number, team) = (call.may_wait().then_some(call.number), acquire.token);
         let (waited_for, patience) = (call.waited_by(moment.monotonic), call.patience_left(moment.monotonic));
         let waiter = Waiter { acquire, waited_for, patience, caller: call };
         match waiters.queue.enter(waiter, self.machine.limiter(), moment) {
             Ok(place) => {
                 if let Some(number) = number {
-                    waiters.open.set(number, Some(place), token);
+                    waiters.open.set(number, Some(place), team);
                 }
             }
             Err(Full { waiter, bound }) => {
@@ -149,7 +149,7 @@ impl<C> Replica<C> {
         if let Some(leadership) = &mut self.leadership
             && call.may_wait()
         {
-            leadership.waiters.expect(call.number, call.token);
+            leadership.waiters.expect(call.number, acquire.token);
         }
         call.waited = call.waited_by(moment.monotonic);
         let alternative = Some(alternative).filter(|_| !acquire.alternatives.is_empty());

@@ -175,11 +175,24 @@ fn an_upgrade_takes_no_permit_and_no_result_from_its_holder() {
     answer(cluster, of(blue, renew(call))).unwrap();
     assert!(is_denied(&cluster.ask(of(red, look_up("contact/43")))), "the call is still under way");
     finish(cluster, red, call, "address");
-    for (key, found) in [("contact/42", "salary"), ("contact/43", "address")] {
-        assert_eq!(shared(cluster, blue, key, "poison"), None);
-        assert_eq!(shared(cluster, red, key, "").as_deref(), Some(found));
+    let (stranger, successor) = (token(cluster, "green", None), token(cluster, "blue-2", Some("blue")));
+    assert_eq!(shared(cluster, red, "contact/44", "phone"), None);
+    for (key, found) in [("contact/42", "salary"), ("contact/43", "address"), ("contact/44", "phone")] {
+        assert_eq!(shared(cluster, stranger, key, "poison"), None);
+        for old in [red, blue, successor] {
+            assert_eq!(shared(cluster, old, key, "").as_deref(), Some(found));
+        }
     }
-    assert_eq!(invalidate(cluster, red), Ok(CommandOutcome::Invalidated(2)));
+    assert_eq!(invalidate(cluster, stranger), Ok(CommandOutcome::Invalidated(3)));
+    assert_eq!(shared(cluster, stranger, "contact/42", "own"), None);
+    let outdated = granted(&cluster.ask(of(red, look_up("contact/45")))).permit;
+    assert_eq!(invalidate(cluster, blue), Ok(CommandOutcome::Invalidated(3)));
+    finish(cluster, red, outdated, "stale");
+    assert_eq!(shared(cluster, red, "contact/45", "fresh"), None);
+    assert_eq!(shared(cluster, stranger, "contact/42", "").as_deref(), Some("own"));
+    let leader = cluster.elect();
+    let limiter = cluster.replica(leader).machine().limiter();
+    assert_eq!(Limiter::decode(&limiter.encode()).as_ref(), Ok(limiter));
     let later = granted(&cluster.ask(of(red, acquire("")))).permit;
     assert_eq!(answer(cluster, of(blue, renew(later))), Err(CommandError::PermitEnded));
 }
