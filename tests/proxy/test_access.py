@@ -79,7 +79,8 @@ def test_what_cannot_be_counted_is_refused(rig):
         with socket.create_connection(tuple(proxy.address.split(":")), PATIENCE_S) as caller:
             caller.sendall(f"{request}\r\nhost: localhost\r\nconnection: close\r\n\r\n".encode())
             answer = caller.makefile("rb").read().decode()
-        assert answer.startswith(f"HTTP/1.1 {status}") and words in answer, answer
+        assert answer.startswith(f"HTTP/1.1 {status}"), answer
+        assert words in answer
     assert b"--allowed-host" in proxy.call(host="rebound.example").body
     assert rig.vendor.calls == []
 
