@@ -90,7 +90,10 @@ def test_frequent_calls_are_all_counted_though_they_share_permits(rig):
     # Permits are shared from 100 calls a second, which a busy machine may not reach.
     if 480 / (time.monotonic() - began) > 250:
         assert len(remaining) < 400
-    assert rig.has_used("calls", len(rig.vendor.calls))
+    # A share of a permit that expires before its call is sent stays spent.
+    assert len(rig.vendor.calls) == 480
+    time.sleep(0.5)
+    assert 480 <= rig.cluster.used(rig.resource)["calls"] < 2 * 480
     rig.cluster.command("resource", "pause", rig.resource)
     assert eventually(lambda: proxy.call().headers["tollgate-error"] == "PAUSED")
 

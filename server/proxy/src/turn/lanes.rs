@@ -88,7 +88,7 @@ impl Lanes {
     }
 
     /// What the lane has not used goes back to the cluster.
-    pub(super) fn close(&self, labels: &Labels) {
+    pub fn close(&self, labels: &Labels) {
         self.0.lock().pop(labels);
     }
 }
