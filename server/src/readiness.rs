@@ -76,7 +76,9 @@ fn why_no_leader(status: &Status, contacts: &Contacts) -> NotReady {
 fn check_status(status: &Status) -> Result<(), NotReady> {
     let entries = status.commit_index.saturating_sub(status.applied_index);
     let this = status.members.by_id.get(&status.id).ok_or(NotReady::NotAMember)?;
-    if let Some(old) = status.members.at(&this.peer_address).find(|other| other.id != this.id) {
+    if status.is_joining
+        && let Some(old) = status.members.at(&this.peer_address).find(|other| other.id != this.id)
+    {
         return Err(NotReady::Replacing(old.id));
     }
     if status.disk_is_low {
@@ -115,10 +117,9 @@ mod tests {
         let old = Member { id: 1, ..ready.members.by_id[&2].clone() };
         let mut both = Members::clone(&ready.members);
         both.by_id.insert(1, old);
-        assert_eq!(
-            check_status(&Status { members: Arc::new(both), ..ready.clone() }),
-            Err(NotReady::Replacing(1))
-        );
+        let voter = Status { members: Arc::new(both), ..ready.clone() };
+        assert_eq!(check_status(&voter), Ok(()), "a learner at its address does not concern a voter");
+        assert_eq!(check_status(&Status { is_joining: true, ..voter }), Err(NotReady::Replacing(1)));
 
         let behind = Status { commit_index: LAG_MAX + 1, ..ready.clone() };
         assert_eq!(check_status(&behind), Err(NotReady::Behind { entries: LAG_MAX + 1 }));

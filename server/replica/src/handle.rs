@@ -91,6 +91,8 @@ pub struct Status {
     /// Whether this node's disk has less room than its reserve. Such a node leads only while no other voter has room,
     /// and then refuses all writes.
     pub disk_is_low: bool,
+    /// Whether this node is a learner, or the change that makes it a voter has not ended.
+    pub is_joining: bool,
     /// The version of the log. A call that needs a later version is refused until all members know it.
     pub rules: LogVersion,
     /// The members of the cluster.

@@ -212,6 +212,12 @@ impl Machine {
         self.configuration.contains(id)
     }
 
+    /// Whether this node is a learner, or the joint configuration is making it a voter.
+    pub fn is_joining(&self, id: NodeId) -> bool {
+        self.learners().contains(&id)
+            || (self.is_joint() && !self.configuration.voters_outgoing.contains(&id))
+    }
+
     /// Whether the configuration is joint: a change of the voters is in progress.
     pub fn is_joint(&self) -> bool {
         !self.configuration.voters_outgoing.is_empty()

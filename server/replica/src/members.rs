@@ -53,6 +53,12 @@ impl Members {
         self.by_id.values().find(|member| incarnation.is_some() && member.incarnation == incarnation)
     }
 
+    /// The member that a node without an id has become. A copy of its data directory at another address is another node.
+    pub fn admitted<'a>(&'a self, newcomer: &'a Member) -> Option<&'a Member> {
+        self.at(&newcomer.peer_address)
+            .find(|member| member.incarnation.is_some() && member.incarnation == newcomer.incarnation)
+    }
+
     /// The members at a peer address: two while one replaces the other.
     pub fn at<'a>(&'a self, peer_address: &'a str) -> impl Iterator<Item = &'a Member> {
         self.by_id.values().filter(move |member| member.peer_address.eq_ignore_ascii_case(peer_address))

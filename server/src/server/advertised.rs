@@ -2,28 +2,43 @@
 
 use std::{
     fs,
-    net::{IpAddr, SocketAddr, UdpSocket},
-    time::Duration,
+    net::{SocketAddr, UdpSocket},
+    time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
-use tokio::{net::lookup_host, time::timeout};
+use tokio::{
+    net::lookup_host,
+    time::{sleep, timeout},
+};
 use tollgate_limiter::LogVersion;
-use tollgate_replica::{members::Member, storage::data_dir::Identity};
+use tollgate_replica::{
+    members::Member,
+    storage::data_dir::{Identity, NO_ID},
+};
+use tracing::warn;
 
 use crate::{
     address,
     config::{Config, Listen},
 };
 
-/// How long the start waits for the names of the peers.
+/// How long one lookup of a peer's name may take.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause before the names are looked up again.
+const LOOKUP_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a node without an id waits for one name while others resolve. Resolvers often remember a missing name for 30 s.
+const LOOKUP_PATIENCE: Duration = Duration::from_secs(60);
 
 /// This node as a member.
 pub(super) async fn member(config: &Config, listen: Listen, identity: &Identity) -> Member {
+    // The cluster records the addresses with which a node gets its id.
+    let patience = (identity.node == NO_ID).then_some(LOOKUP_PATIENCE);
     let host = match &config.advertise {
         Some(host) => Some(host.clone()),
-        None => own_name_among(&config.peers, listen.peer).await,
+        None => own_name_among(&config.peers, listen.peer, patience, look_up).await,
     };
     let address = |listen: SocketAddr| match &host {
         Some(host) => format!("{host}:{}", listen.port()),
@@ -41,22 +56,91 @@ pub(super) async fn member(config: &Config, listen: Listen, identity: &Identity)
 }
 
 /// The host of the first peer that resolves to where this node listens.
-async fn own_name_among(peers: &[String], listen: SocketAddr) -> Option<String> {
-    let is_own = |ip: IpAddr| match listen.ip().is_unspecified() {
+///
+/// A name that does not resolve may be this node's. With `patience`, it looks again: for that long while other names resolve, and without
+/// end while none does, because then it could reach no peer anyway.
+async fn own_name_among<Lookup: Future<Output = Option<Vec<SocketAddr>>>>(
+    peers: &[String],
+    listen: SocketAddr,
+    patience: Option<Duration>,
+    look_up: impl Fn(String) -> Lookup,
+) -> Option<String> {
+    let is_own = |address: &SocketAddr| match listen.ip().is_unspecified() {
         // A socket can be bound only to an address of this machine.
-        true => UdpSocket::bind((ip, 0)).is_ok(),
-        false => ip == listen.ip(),
+        true => address.port() == listen.port() && UdpSocket::bind((address.ip(), 0)).is_ok(),
+        false => *address == listen,
     };
-    let resolved =
-        join_all(peers.iter().map(|peer| timeout(LOOKUP_TIMEOUT, lookup_host(peer.clone())))).await;
-    peers.iter().zip(resolved).find_map(|(peer, resolved)| {
-        let is_this =
-            resolved.ok()?.ok()?.any(|address| address.port() == listen.port() && is_own(address.ip()));
-        Some(peer.rsplit_once(':').filter(|_| is_this)?.0.to_owned())
-    })
+    let own_port = format!(":{}", listen.port());
+    let (mut some_resolve_since, mut logged) = (None, String::new());
+    loop {
+        let resolved = join_all(peers.iter().cloned().map(&look_up)).await;
+        let mut failed = Vec::new();
+        for (peer, addresses) in peers.iter().zip(&resolved) {
+            match (peer.strip_suffix(&own_port), addresses) {
+                (Some(host), Some(addresses)) if addresses.iter().any(is_own) => {
+                    return Some(host.to_owned());
+                }
+                (Some(host), None) => failed.push(host),
+                _ => {}
+            }
+        }
+        let patience = patience.filter(|_| !failed.is_empty())?;
+        let names = failed.join(", ");
+        if resolved.iter().all(Option::is_none) {
+            some_resolve_since = None;
+        } else if some_resolve_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+            warn!("cannot resolve {names}: this node goes on as one that is not in cluster.peers");
+            return None;
+        }
+        if logged != names {
+            warn!(
+                "cannot resolve {names}, which may be this node: it looks again; set node.advertise to skip this"
+            );
+            logged = names;
+        }
+        sleep(LOOKUP_PAUSE).await;
+    }
+}
+
+async fn look_up(peer: String) -> Option<Vec<SocketAddr>> {
+    Some(timeout(LOOKUP_TIMEOUT, lookup_host(peer)).await.ok()?.ok()?.collect())
 }
 
 fn host_name() -> String {
     let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_lowercase();
     if address::check(&format!("{name}:1")).is_ok() { name } else { "localhost".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready};
+
+    use super::*;
+
+    /// The name that node `a` finds, if the first lookups of `a` and `b` fail so many times.
+    async fn own_name(failures: [u32; 2], patience: Option<Duration>) -> Option<String> {
+        let peers = ["a:1", "b:1"].map(String::from);
+        let addresses = [1, 2].map(|host| SocketAddr::from(([127, 0, 0, host], 1)));
+        let failures = failures.map(Cell::new);
+        let look_up = |peer: String| {
+            let index = usize::from(peer == "b:1");
+            let left = failures[index].replace(failures[index].get().saturating_sub(1));
+            ready((left == 0).then(|| vec![addresses[index]]))
+        };
+        own_name_among(&peers, addresses[0], patience, look_up).await
+    }
+
+    #[tokio::test]
+    async fn a_new_node_looks_again_for_a_name_that_may_be_its_own() {
+        let found = Some("a".to_owned());
+        assert_eq!(own_name([1, 0], Some(LOOKUP_PATIENCE)).await, found);
+        assert_eq!(own_name([1, 1], Some(Duration::ZERO)).await, found, "no name resolved at first");
+        assert_eq!(own_name([0, u32::MAX], Some(LOOKUP_PATIENCE)).await, found);
+    }
+
+    #[tokio::test]
+    async fn a_dead_name_does_not_block_the_start() {
+        assert_eq!(own_name([u32::MAX, 0], Some(Duration::ZERO)).await, None);
+        assert_eq!(own_name([u32::MAX; 2], None).await, None, "a node with an id does not wait");
+    }
 }

@@ -57,7 +57,11 @@ pub(super) async fn wait_for_id(
     let newcomer = Arc::new(Mutex::new(newcomer));
     let (waiting, reason) = watch::channel(Waiting::Looking);
 
-    let service = NewcomerService { cluster: config.cluster.clone(), newcomer: newcomer.clone() };
+    let service = NewcomerService {
+        cluster: config.cluster.clone(),
+        data_dir: config.data_dir.clone(),
+        newcomer: newcomer.clone(),
+    };
     let (service, threads) = (Routes::new(PeerServiceServer::new(service)), Threads::current());
     let peer_port = Port::serve(PEERS, peer.try_clone()?, tls.peer.clone(), service, &threads, metrics);
     let http_port =

@@ -1,4 +1,4 @@
-//! Compares the configuration with the members that the cluster has recorded, once after the start.
+//! Compares the configuration with the members that the cluster has recorded: after the start, and when a single node grows.
 
 use std::time::Duration;
 
@@ -39,7 +39,16 @@ pub(super) async fn reconcile(config: Config, this: Member, replica: ReplicaHand
         warn!("{difference}");
     }
     if !has_fixed_id && config.peers.is_empty() {
-        advise_on_peers(&config, &this, &members);
+        if members.by_id.len() == 1 {
+            advise_on_growing(&config, &this);
+        }
+        drop((replica, dialer));
+        if status.wait_for(|status| status.members.by_id.len() > 1).await.is_ok() {
+            warn!(
+                "set cluster.peers to all members: without it, this node may found a second cluster if it loses its disk"
+            );
+        }
+        return;
     }
     for peer in config.peers.iter().filter(|peer| members.at(peer).next().is_none()) {
         if dialer
@@ -55,17 +64,14 @@ pub(super) async fn reconcile(config: Config, this: Member, replica: ReplicaHand
     }
 }
 
-fn advise_on_peers(config: &Config, this: &Member, members: &Members) {
+fn advise_on_growing(config: &Config, this: &Member) {
     let Member { peer_address, client_address, .. } = this;
     let data_dir = config.data_dir.display();
-    if members.by_id.len() > 1 {
-        warn!(
-            "set cluster.peers to all members: without it, this node may found a second cluster if it loses its disk"
-        );
-    } else if address::is_loopback(peer_address) {
+    if address::is_loopback(peer_address) {
         info!(
             "this is one node on loopback: it serves this machine at {client_address}, and keeps its data in {data_dir}. To grow, \
-             start two more with --peers {peer_address}; for other machines, first restart it with --advertise and --listen-*"
+             start two more with --peers {peer_address}, each with its own --data-dir, --listen-client, --listen-peer and \
+             --listen-http; for other machines, first restart this one with --advertise and --listen-*"
         );
     } else {
         info!(

@@ -1,6 +1,6 @@
 //! `PeerService` of a node that has no id yet: it answers questions, and takes no part in Raft.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio_stream::Empty;
@@ -8,7 +8,10 @@ use tollgate_proto::peer::v1::{
     DiscoverRequest, DiscoverResponse, ForwardBatch, ForwardReply, PeerAck, PeerBatch, SnapshotChunk,
     SnapshotReceipt, peer_service_server::PeerService,
 };
-use tollgate_replica::discovery::Newcomer;
+use tollgate_replica::{
+    discovery::{Newcomer, Question},
+    storage::data_dir::keep_incarnation,
+};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{discover, handshake::Introduction};
@@ -18,6 +21,8 @@ use crate::address;
 pub struct NewcomerService {
     /// The cluster's name.
     pub cluster: String,
+    /// The node's data directory.
+    pub data_dir: PathBuf,
     /// The node, which also runs its own rounds.
     pub newcomer: Arc<Mutex<Newcomer>>,
 }
@@ -66,6 +71,10 @@ impl PeerService for NewcomerService {
         request: Request<DiscoverRequest>,
     ) -> Result<Response<DiscoverResponse>, Status> {
         let question = discover::question(request.get_ref(), &self.cluster)?;
-        Ok(discover::response(&self.newcomer.lock().answer(&question)))
+        let mut newcomer = self.newcomer.lock();
+        if question == Question::Confirm {
+            keep_incarnation(&self.data_dir).map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        Ok(discover::response(&newcomer.answer(&question)))
     }
 }

@@ -139,6 +139,7 @@ fn one_node_grows_to_three_and_is_replaced_without_losing_data() {
     machines.wait_for_voters(&[1]);
     eventually("it says what it is", || machines.log(0).contains("one node on loopback"));
     assert!(machines.log(0).contains("home-0/.local/share/tollgate"));
+    assert!(machines.log(0).contains("its own --data-dir, --listen-client, --listen-peer and --listen-http"));
     machines.take_slot();
 
     machines.crash(0);
@@ -148,6 +149,7 @@ fn one_node_grows_to_three_and_is_replaced_without_losing_data() {
     machines.start(1, &["--peers", &first]);
     machines.start(2, &["--peers", &first]);
     machines.wait_for_voters(&[1, 2, 3]);
+    eventually("it asks for peers", || machines.log(0).contains("set cluster.peers to all members"));
     machines.finish_change();
 
     // The list names this node alone, so only the calls of the others keep it from founding a second cluster.
@@ -190,6 +192,8 @@ fn three_peers_found_over_tls_and_heal_but_never_found_twice() {
     assert!(machines.log(0).contains(&format!("it waits for {}", peers[2])));
     machines.start(2, &args);
     machines.wait_for_voters(&[1, 2, 3]);
+    let has_confirmed = fs::exists(machines.path("home-2/.local/share/tollgate/confirmed"));
+    assert!(has_confirmed.unwrap(), "a founder that crashes before it has its id must keep its place");
     machines.take_slot();
 
     machines.wipe(1);

@@ -2,8 +2,11 @@
 //! the simulator carry the same questions and answers between the same [`Newcomer`]s.
 //!
 //! A newcomer asks all configured peers, in rounds. Its data directory has an incarnation by then, and the cluster binds every id to one
-//! incarnation. So a newcomer takes an id only where it finds its own incarnation among the members. That id has never voted, because
-//! this directory has never had one.
+//! incarnation. So a newcomer takes an id only where it finds its own incarnation at its own address among the members. That id has never
+//! voted, because this directory has never had one.
+//!
+//! A directory without an id may be a copy, from an image of a machine. So it gets a new incarnation at each start, and the cluster
+//! treats that like a wiped disk. Only one that has answered [`Question::Confirm`] keeps it: a new cluster may need that founder's vote.
 //!
 //! **Joining.** Once a peer knows a cluster, the newcomer never founds one. It asks the leader, which calls back at the newcomer's
 //! address, and adds it as a learner ([`Call::Admit`](crate::call::Call::Admit)).

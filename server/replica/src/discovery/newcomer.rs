@@ -111,7 +111,7 @@ impl Newcomer {
             let Ok(Answer::Cluster { members, are_founders, .. }) = answer else { return None };
             let own = match seeded_bug!("id-follows-the-address") {
                 true => members.at(&self.this.peer_address).next(),
-                false => members.with_incarnation(self.this.incarnation),
+                false => members.admitted(&self.this),
             };
             Some(Admission { id: own?.id, founders: are_founders.then(|| members.clone()) })
         })
@@ -150,7 +150,13 @@ impl Newcomer {
         let mut missing = Vec::new();
         for (address, answer) in answers {
             match self.founder(address, answer) {
-                Ok(node) => _ = nodes.insert(address, node),
+                Ok(node) => match nodes.values().find(|other| other.incarnation == node.incarnation) {
+                    Some(other) => missing.push(format!(
+                        "{address}: its data_dir is a copy of the one at {}; restart it with an empty one",
+                        other.peer_address
+                    )),
+                    None => _ = nodes.insert(address, node),
+                },
                 Err(reason) => missing.push(format!("{address}: {reason}")),
             }
         }

@@ -144,3 +144,16 @@ fn a_call_of_a_member_outside_the_list_prevents_founding() {
     assert!(called(["a", "b"]).unwrap_err().starts_with("b:1 knows the cluster"));
     assert!(called(["x", "b"]).is_ok(), "that cluster has no member here");
 }
+
+#[test]
+fn copies_of_one_directory_found_nothing() {
+    let waiting = rounds(&mut newcomer("a", 10), &mut [&mut newcomer("b", 20), &mut newcomer("c", 20)], None);
+    let waiting = waiting.unwrap_err();
+    assert!(waiting.contains("c:1: its data_dir is a copy of the one at b:1"), "{waiting}");
+}
+
+#[test]
+fn a_copy_at_another_address_takes_no_id() {
+    let founders = found(10, &mut newcomer("b", 20), &mut newcomer("c", 30));
+    assert!(rounds(&mut newcomer("c", 20), &mut [], Some(("a:1", &cluster(&founders, true)))).is_err());
+}

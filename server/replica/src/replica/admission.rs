@@ -22,11 +22,11 @@ use super::{
 const PROMOTION_LAG_MAX: u64 = 100;
 
 impl<C> Replica<C> {
-    /// Adds a node without an id as a learner. A data directory that asks again keeps the id that it was given.
+    /// Adds a node without an id as a learner. A node that asks again keeps the id that it was given.
     pub(super) fn admit(&mut self, newcomer: Member, caller: C) {
         let members = self.machine.members();
-        let known = members.with_incarnation(newcomer.incarnation);
-        if let Some(view) = known.and_then(|known| self.member_view(known.id)) {
+        let known = members.admitted(&newcomer).map(|known| known.id);
+        if let Some(view) = known.and_then(|id| self.member_view(id)) {
             return self.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Added(view)))));
         }
         let is_in_the_way =

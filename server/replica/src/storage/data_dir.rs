@@ -27,6 +27,8 @@ const LOCK: &str = "lock";
 const BEGUN: &str = "begun";
 /// [`Admission::founders`], for a node that crashes after it took its id and before its log began.
 const FOUNDERS: &str = "founders";
+/// An empty file that exists once the node may be among the founders of a cluster: see [`keep_incarnation`].
+const CONFIRMED: &str = "confirmed";
 
 /// The id in the identity of a directory whose node has none yet.
 pub const NO_ID: NodeId = 0;
@@ -38,7 +40,7 @@ pub struct Identity {
     pub cluster: String,
     /// The node, or [`NO_ID`].
     pub node: NodeId,
-    /// The random number that this directory got when it was created.
+    /// The random number of this directory. Without an id, it changes at each opening until [`keep_incarnation`].
     pub incarnation: Incarnation,
 }
 
@@ -69,7 +71,12 @@ impl DataDir {
         let lock = lock(path)?;
         let identity_path = path.join(IDENTITY);
         let identity = match fs::read_to_string(&identity_path) {
-            Ok(text) => IdentityFile::parse(&text, path, &identity_path)?,
+            Ok(text) => match IdentityFile::parse(&text, path, &identity_path)? {
+                found if found.node == NO_ID && !path.join(CONFIRMED).exists() => {
+                    draw_identity(path, &found.cluster, NO_ID)?
+                }
+                found => found,
+            },
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 create_identity(path, cluster, node.unwrap_or(NO_ID))?
             }
@@ -184,6 +191,12 @@ pub(super) fn write_atomically_by(
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
+/// Makes the incarnation of an open directory without an id last beyond this process.
+pub fn keep_incarnation(path: &Path) -> Result<(), DataDirError> {
+    let confirmed = path.join(CONFIRMED);
+    write_atomically(&confirmed, &[]).map_err(io_error(&confirmed))
+}
+
 /// Whether a running node uses the directory. Changes nothing.
 pub fn is_in_use(path: &Path) -> bool {
     let lock = File::open(path.join(LOCK)).map(|file| file.try_lock());
@@ -209,6 +222,11 @@ fn create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<Identity,
             return Err(DataDirError::NotOurs { path: path.into(), identity: IDENTITY });
         }
     }
+    draw_identity(path, cluster, node)
+}
+
+/// Writes an identity with a new incarnation.
+fn draw_identity(path: &Path, cluster: &str, node: NodeId) -> Result<Identity, DataDirError> {
     let identity = Identity { cluster: cluster.to_owned(), node, incarnation: rand::random() };
     let identity_path = path.join(IDENTITY);
     write_atomically(&identity_path, IdentityFile::print(&identity).as_bytes())
@@ -275,13 +293,25 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_without_an_id_keeps_its_incarnation_only_as_a_founder() {
+        let dir = tempfile::tempdir().unwrap();
+        let incarnation = || DataDir::open(dir.path(), "c", None).unwrap().identity().incarnation;
+        let (first, second) = (incarnation(), incarnation());
+        assert_ne!(first, second, "copies of the directory would be the same node");
+        keep_incarnation(dir.path()).unwrap();
+        assert_eq!(incarnation(), second);
+    }
+
+    #[test]
     fn a_new_volume_gets_its_id_later_and_keeps_its_incarnation() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("lost+found")).unwrap();
         let open = || DataDir::open(dir.path(), "c", None).unwrap();
-        let empty = open().identity().clone();
+        let mut new = open();
+        let empty = new.identity().clone();
         assert_eq!(empty.node, NO_ID);
-        open().admit(&Admission { id: 3, founders: Some(Members::default()) }).unwrap();
+        new.admit(&Admission { id: 3, founders: Some(Members::default()) }).unwrap();
+        drop(new);
         assert_eq!(*open().identity(), Identity { node: 3, ..empty });
         assert_eq!(open().founders().unwrap(), Some(Members::default()));
     }

@@ -91,6 +91,8 @@ fn the_swap_survives_a_crash_of_the_leader_in_the_joint_configuration() {
         cluster.start_joiner(4);
         let leader = cluster.elect();
         cluster.run_until("the joint configuration", |cluster| cluster.replica(leader).machine().is_joint());
+        let machine = cluster.replica(leader).machine();
+        assert!(machine.is_joining(4) && !machine.is_joining(leader));
         cluster.crash(leader, 0);
         cluster.run(2_000);
         cluster.restart(leader);
@@ -112,6 +114,7 @@ fn a_member_that_is_alive_is_not_replaced() {
         cluster.run(5_000);
         let leader = cluster.elect();
         assert_eq!(cluster.replica(leader).machine().voters(), [1, 2, 3], "seed {seed}");
+        assert!(cluster.replica(4).status().is_joining && !cluster.replica(dead).status().is_joining);
     });
 }
 
@@ -126,4 +129,11 @@ fn nobody_is_admitted_while_a_member_has_an_older_version() {
     let refusal =
         ReplicaError::NotAllUpgraded { needed: LogVersion::NODES_NUMBER_THEMSELVES, behind: vec![3] };
     assert_eq!(cluster.reply(number), Some(&Err(refusal)));
+}
+
+#[test]
+fn a_copy_of_a_disk_at_another_address_gets_its_own_id() {
+    let (mut cluster, dead) = with_one_dead(1);
+    assert_eq!(admitted(cluster.ask(admit(dead, 4))), 4);
+    assert_eq!(admitted(cluster.ask(admit(9, 4))), 5);
 }
