@@ -23,7 +23,8 @@ pub struct RestorePiece {
 }
 
 impl RestorePiece {
-    /// The largest piece. It is decoded in a few milliseconds, so it delays no heartbeat. The public API states it.
+    /// The largest piece. The public API states it. A record is a whole resource, and is decoded at once with its last piece: one
+    /// with very many counters can delay heartbeats.
     pub const BYTES_MAX: usize = 256 << 10;
 }
 
