@@ -3,13 +3,13 @@
 use std::{
     fs,
     net::{SocketAddr, UdpSocket},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures_util::future::join_all;
 use tokio::{
     net::lookup_host,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tollgate_limiter::LogVersion;
 use tollgate_replica::{
