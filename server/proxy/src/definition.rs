@@ -69,6 +69,10 @@ impl LiveDefinition {
         if let Some(known) = self.known.lock().clone() {
             return Ok(known);
         }
+        Box::pin(self.read_first(client, resource)).await
+    }
+
+    async fn read_first(&self, client: &Client, resource: &str) -> Result<Arc<Definition>, Refusal> {
         let _alone = self.reading.lock().await;
         let failure = self.failure.lock().clone().filter(|(at, _)| at.elapsed() < FAILURE_LASTS);
         let known = self.known.lock().clone();

@@ -59,7 +59,7 @@ impl Proxy {
             metrics: Metrics::register(registry),
             settings,
             client,
-            presets,
+            presets: presets.iter().map(|preset| (preset.vendor.clone(), Arc::new(preset.clone()))).collect(),
         });
         let mut trusted = BTreeMap::<Option<PathBuf>, _>::new();
         let mut trust = |file: Option<&Path>| {
@@ -104,17 +104,12 @@ impl Proxy {
     async fn dispatch(&self, request: Request<Body>) -> Result<Response<Body>, Refusal> {
         refuse_tunnels(&request)?;
         if let Some(path) = request.uri().path().strip_prefix(WEBHOOKS) {
-            return share::accept_webhook(self.upstream(path)?, request).await;
+            return Box::pin(share::accept_webhook(self.upstream(path)?, request)).await;
         }
         let (upstream, arrived) = (self.upstream(request.uri().path())?, Instant::now());
-        let mut summary = Summary::of(upstream.resource());
-        let answer = match Call::read(upstream.clone(), request, arrived).await {
-            Ok(mut call) => {
-                let answer = share::answer(&mut call).await;
-                summary = call.into_summary();
-                answer
-            }
-            Err(refusal) => Err(refusal),
+        let (answer, summary) = match Call::read(upstream.clone(), request, arrived).await {
+            Ok(mut call) => (share::answer(&mut call).await, call.into_summary()),
+            Err(refusal) => (Err(refusal), Summary::of(upstream.resource())),
         };
         Ok(summary.close(answer, &upstream.counts, arrived))
     }

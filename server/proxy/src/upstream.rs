@@ -1,15 +1,12 @@
 //! One resource and its vendor, with all that the calls to it have in common.
 
-use std::{path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_util::sync::CancellationToken;
 use tollgate_client::Client;
-use tollgate_vendors::{
-    preset::{Preset, Presets},
-    route::Origin,
-};
+use tollgate_vendors::{preset::Preset, route::Origin};
 
 use crate::{
     call::Tokens,
@@ -33,7 +30,8 @@ pub type Trust<'a> = &'a mut dyn FnMut(Option<&Path>) -> Result<Arc<ClientConfig
 pub struct Context {
     pub settings: Settings,
     pub client: Client,
-    pub presets: Presets,
+    /// By vendor.
+    pub presets: BTreeMap<String, Arc<Preset>>,
     pub tokens: Tokens,
     /// Only if a route has a cache.
     pub disk: Option<Arc<Disk>>,
@@ -64,7 +62,7 @@ pub struct Upstream {
 impl Upstream {
     pub fn new(context: Arc<Context>, config: UpstreamConfig, trust: Trust<'_>) -> Result<Upstream, String> {
         let name = config.preset_name();
-        let preset = context.presets.iter().find(|preset| preset.vendor == name);
+        let preset = context.presets.get(name);
         if preset.is_none() && config.preset.is_some() {
             return Err(format!("preset: there is no preset `{name}`; `tollgate preset list` shows them"));
         }
@@ -95,9 +93,9 @@ impl Upstream {
     }
 
     /// The preset that the configuration names, else the resource's, else the one that the resource's name begins with.
-    pub fn preset(&self, definition: &Definition) -> Option<&Preset> {
+    pub fn preset(&self, definition: &Definition) -> Option<Arc<Preset>> {
         let name = self.config.preset.as_deref().or(definition.vendor()).unwrap_or(self.config.preset_name());
-        self.context.presets.iter().find(|preset| preset.vendor == name)
+        self.context.presets.get(name).cloned()
     }
 
     /// Reads the definition and the secrets again, and closes idle connections.

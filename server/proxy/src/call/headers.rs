@@ -3,17 +3,12 @@
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tollgate_vendors::route::Origin;
 
-/// They describe one connection (RFC 9110, 7.6.1).
-const HOP_BY_HOP: [&str; 8] = [
-    "connection",
-    "keep-alive",
-    "proxy-authenticate",
-    "proxy-authorization",
-    "proxy-connection",
-    "te",
-    "transfer-encoding",
-    "upgrade",
-];
+/// Tollgate's own, and those that describe one connection (RFC 9110, 7.6.1).
+fn is_hop_by_hop(name: &HeaderName) -> bool {
+    let of_connection =
+        matches!(name.as_str(), "connection" | "keep-alive" | "te" | "transfer-encoding" | "upgrade");
+    of_connection || name.as_str().starts_with("proxy-") || name.as_str().starts_with("tollgate-")
+}
 
 /// Where SDKs put their credential.
 pub const CREDENTIALS: [&str; 5] =
@@ -36,10 +31,12 @@ pub fn lists(headers: &HeaderMap, name: HeaderName, element: &str) -> bool {
 
 /// Removes the headers of the connection, and Tollgate's own.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let is_own =
-        |name: &&HeaderName| name.as_str().starts_with("tollgate-") || HOP_BY_HOP.contains(&name.as_str());
-    let named = list(headers, header::CONNECTION).filter_map(|name| name.parse().ok());
-    for name in headers.keys().filter(is_own).cloned().chain(named).collect::<Vec<HeaderName>>() {
+    let named = list(headers, header::CONNECTION)
+        .filter(|name| *name != "keep-alive")
+        .filter_map(|name| name.parse().ok());
+    for name in
+        headers.keys().filter(|name| is_hop_by_hop(name)).cloned().chain(named).collect::<Vec<HeaderName>>()
+    {
         headers.remove(name);
     }
 }

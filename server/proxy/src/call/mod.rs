@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 use http::{HeaderMap, Method, Request, Uri, header::HOST, request::Parts};
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
-use tollgate_vendors::route;
+use tollgate_vendors::{preset::Preset, route};
 
 use self::upload::Upload;
 pub use self::{terms::Labels, token::Tokens};
@@ -22,6 +22,7 @@ use crate::{
 pub struct Call {
     pub upstream: Arc<Upstream>,
     pub definition: Arc<Definition>,
+    pub preset: Option<Arc<Preset>>,
     pub method: Method,
     /// The vendor's path, and the query.
     pub target: Uri,
@@ -48,7 +49,7 @@ impl Call {
         upstream: Arc<Upstream>,
         request: Request<Body>,
         arrived: Instant,
-    ) -> Result<Call, Refusal> {
+    ) -> Result<Box<Call>, Refusal> {
         let (mut head, body) = request.into_parts();
         let context = &upstream.context;
         let bearer = context.tokens.admit(context, upstream.resource(), &mut head.headers).await?;
@@ -57,7 +58,8 @@ impl Call {
 
         let find =
             |routes: &route::Routes| routes.find(&head.method, target.path(), target.query().unwrap_or(""));
-        let of_preset = upstream.preset(&definition).map(|preset| find(&preset.routes));
+        let preset = upstream.preset(&definition);
+        let of_preset = preset.as_ref().map(|preset| find(&preset.routes));
         let route = find(&upstream.config.routes).over(of_preset.unwrap_or_default());
         let max_wait = route.settings.max_wait.unwrap_or(context.settings.max_wait);
         let deadline = arrived + terms::wait(&head.headers, max_wait)?;
@@ -79,7 +81,7 @@ impl Call {
         let capped =
             |(name, amount): (String, u64)| definition.most_of(&name).map(|most| (name, amount.min(most)));
 
-        Ok(Call {
+        Ok(Box::new(Call {
             knows_its_key: definition.0.keys.len() < 2
                 || !upstream.credentials.is_empty()
                 || head.headers.contains_key("tollgate-key"),
@@ -97,7 +99,8 @@ impl Call {
             upload,
             labels,
             deadline,
-        })
+            preset,
+        }))
     }
 
     /// Whether the call changes nothing at the vendor.

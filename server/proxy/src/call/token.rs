@@ -55,7 +55,7 @@ impl Tokens {
         }
         let check = self.check(&secret, resource);
         let ask = || async { context.client.tokens().check(&secret, resource).await.map(Arc::new) };
-        match check.get_or_init(ask).await.clone()? {
+        match Box::pin(check.get_or_init(ask)).await.clone()? {
             bearer if bearer.name.is_empty() => Err(invalid()),
             bearer if bearer.allowed => Ok(Some(bearer)),
             _ => {

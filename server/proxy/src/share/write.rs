@@ -27,7 +27,10 @@ impl Write {
 
     /// Even a write that failed may have taken effect, if it had a permit.
     pub async fn end(mut self, was_granted: bool) {
-        if !was_granted || cache::forget(&self.upstream, &self.stale).await.is_ok() {
+        if !was_granted
+            || self.stale.is_empty()
+            || Box::pin(cache::forget(&self.upstream, &self.stale)).await.is_ok()
+        {
             self.stale.clear();
         }
     }

@@ -24,7 +24,7 @@ const ROUND: Duration = Duration::from_millis(500);
 const ROOM_MIN: i64 = 1_000;
 
 /// How long permits are held. A pause reaches a lane at most this much later.
-const HOLD: Duration = Duration::from_millis(50);
+const HOLD: Duration = Duration::from_millis(100);
 
 const LANES_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 

@@ -34,22 +34,30 @@ pub async fn wait(call: &mut Call) -> Result<Turn, Refusal> {
 }
 
 async fn ask(call: &mut Call) -> Result<Turn, Refusal> {
-    let upstream = call.upstream.clone();
     if let Some(prefetch) = Lanes::find(call) {
-        match prefetch.take().await {
+        let taken = match prefetch.try_take() {
+            Some(permit) => Ok(permit),
+            None => Box::pin(prefetch.take()).await,
+        };
+        match taken {
             Ok(permit) => {
-                upstream.waiters.served();
+                call.upstream.waiters.served();
                 return Ok(Turn::Granted(Ticket::prefetched(call, permit)));
             }
-            Err(_) => upstream.lanes.close(&call.labels),
+            Err(_) => call.upstream.lanes.close(&call.labels),
         }
     }
+    // Every call pays for the size of its future, so the longer ways are boxed.
+    Box::pin(ask_cluster(call)).await
+}
+
+async fn ask_cluster(call: &mut Call) -> Result<Turn, Refusal> {
     let at_once = request(call).deadline(call.wait_left().max(DECISION_TIME));
     let decision = match decide(call, at_once).await {
         Err(Error::Denied(denial)) => queue(call, &denial).await?,
         decision => decision?,
     };
-    upstream.waiters.served();
+    call.upstream.waiters.served();
     Ok(match decision {
         Coalesced::Permit(permit) => {
             Lanes::note(call, &permit, |call| request(call).deadline(DECISION_TIME));

@@ -47,7 +47,7 @@ impl Ticket {
     }
 
     fn new(call: &Call, id: &str, key: &str) -> Box<Ticket> {
-        let preset = call.upstream.preset(&call.definition).filter(|_| call.definition.vendor().is_none());
+        let preset = call.preset.as_ref().filter(|_| call.definition.vendor().is_none());
         Box::new(Ticket {
             upstream: call.upstream.clone(),
             labels: call.labels.clone(),
