@@ -1,6 +1,7 @@
 """Who may call, where calls may go, and what stays secret."""
 
 import os
+import signal
 import socket
 import subprocess
 
@@ -51,6 +52,20 @@ def test_a_tool_holds_only_a_token_and_secrets_appear_nowhere(rig):
     assert "tollgate_proxy_calls_total" in shown
     assert "a call is answered" in shown
     assert not [secret for secret in (mine, "pat-secret", "in-the-query") if secret in shown]
+
+
+def test_a_caller_with_a_token_waits_for_a_cluster_that_is_away(rig):
+    proxy = rig.start(ROOMY, "", "--require-tokens", "--timeout=1s")
+    mine = token(rig, "tool", f"--resource={rig.resource}")
+    try:
+        for node in rig.cluster.processes.values():
+            node.send_signal(signal.SIGSTOP)
+        patient = rig.later(proxy.call, "/patient", x_api_key=mine)
+        assert proxy.call(x_api_key=mine, tollgate_max_wait="0").headers["tollgate-error"] == "CLUSTER_UNAVAILABLE"
+    finally:
+        for node in rig.cluster.processes.values():
+            node.send_signal(signal.SIGCONT)
+    assert patient.result().status == 200
 
 
 def test_callers_count_as_the_user_that_the_vendor_sees(rig):

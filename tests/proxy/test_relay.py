@@ -4,6 +4,7 @@ import gzip
 import json
 import os
 import socket
+from contextlib import suppress
 from http.client import IncompleteRead
 
 import pytest
@@ -105,6 +106,25 @@ def test_a_spent_balance_takes_its_key_out_of_use(rig):
     assert proxy.call("/", "POST", b"{}", tollgate_key="spent").body == error
 
 
+def test_an_answer_arrives_though_the_vendor_never_reads_the_upload(rig):
+    with socket.create_server(("127.0.0.1", 0)) as vendor:
+        vendor.settimeout(PATIENCE_S)
+        proxy = rig.start(ONE_SLOT, "allow_private = true", origin=f"http://127.0.0.1:{vendor.getsockname()[1]}")
+
+        def upload(caller):
+            with suppress(OSError):
+                caller.sendall(f"POST {proxy.prefix} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 50000000\r\n\r\n".encode())
+                caller.sendall(bytes(50_000_000))
+
+        for _ in range(5):
+            with socket.create_connection(tuple(proxy.address.split(":")), PATIENCE_S) as caller:
+                rig.threads.submit(upload, caller)
+                with vendor.accept()[0] as call:
+                    call.recv(1_000)
+                    call.sendall(b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+                assert caller.recv(12) == b"HTTP/1.1 413"
+
+
 def test_failures_of_the_vendor_are_named(rig):
     proxy = rig.start(window("calls", 500, "1h"), "", "--vendor-timeout=200ms", "--max-wait=0s")
     rig.hold_answers()
@@ -112,4 +132,6 @@ def test_failures_of_the_vendor_are_named(rig):
     rig.vendor.shutdown()
     rig.vendor.socket.close()
     assert eventually(lambda: proxy.call().headers["tollgate-error"] == "VENDOR_UNREACHABLE")
+    assert b"cannot connect" in proxy.watch("/healthz").body
+    assert "a vendor cannot be reached" in proxy.log.read_text()
     assert 'source="proxy",status="5xx"}' in proxy.watch("/metrics").body.decode()

@@ -111,7 +111,7 @@ fn status_text(view: &GetClusterResponse) -> String {
                 member.http_address.clone(),
                 member.version.clone(),
                 known(member.rules),
-                health(member),
+                if member.reachable && view.leader_id == 0 { "no leader".to_owned() } else { health(member) },
             ]
         })
         .collect();

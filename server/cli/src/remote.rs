@@ -83,17 +83,18 @@ impl Remote {
     /// A client of the cluster; connects when it is first used.
     pub fn silent_client(&self) -> Result<Client, Failure> {
         let mut client = Client::builder(self.nodes()).from_env()?;
-        // It is read here as well: a wrong name would look like a missing token.
-        if let Some(file) = &self.token_file {
-            read(file)?;
-            client = client.token_file(file);
-        } else if let (None, Some(file)) =
-            (variable(tollgate_client::TOKEN_VARIABLE), variable(tollgate_client::TOKEN_FILE_VARIABLE))
-        {
-            read(Path::new(&file))?;
+        let of_environment = variable(tollgate_client::TOKEN_FILE_VARIABLE)
+            .filter(|_| variable(tollgate_client::TOKEN_VARIABLE).is_none());
+        // It is read here as well: a wrong name would look like a missing token. The client can reload only UTF-8.
+        if let Some(file) = self.token_file.clone().or(of_environment.map(|file| file.trim().into())) {
+            let secret = String::from_utf8_lossy(&read(&file)?).trim().to_owned();
+            let is_utf8 = fs::read_to_string(&file).is_ok_and(|text| text.contains(&secret));
+            client = if is_utf8 { client.token_file(file) } else { client.token(secret) };
         }
-        if let Some(file) = &self.ca {
-            client = client.authorities(read(file)?);
+        if let Some(file) =
+            self.ca.clone().or(variable(tollgate_client::AUTHORITIES_VARIABLE).map(|file| file.trim().into()))
+        {
+            client = client.authorities(read(&file)?);
         }
         if let (Some(certificate), Some(key)) = (&self.client_certificate, &self.client_key) {
             client = client.certificate(read(certificate)?, read(key)?);
@@ -135,5 +136,7 @@ impl Remote {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    fs::read(file).map_err(|error| Failure::with(Code::Usage, format!("{}: {error}", file.display())))
+    fs::read(file)
+        .map(tollgate_definitions::text::to_utf8)
+        .map_err(|error| Failure::with(Code::Usage, format!("{}: {error}", file.display())))
 }

@@ -157,6 +157,10 @@ fn each_resource_is_paused_until_unknown_use_no_longer_counts() {
     for (resource, seconds) in expected {
         assert_eq!(new.acquire(100, resource), Err(seconds), "{resource}");
     }
+    for (resource, was_paused) in [("shorter", true), ("bucket", false)] {
+        let denial = format!("{:?}", new.apply(100, Acquire::new(name(resource))));
+        assert_eq!(denial.contains("also paused by an operator"), was_paused, "{denial}");
+    }
     assert!(new.acquire(1_100, "bucket").is_ok());
 }
 

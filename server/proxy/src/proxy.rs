@@ -87,7 +87,7 @@ impl Proxy {
 
     /// Checks that the token in these headers may read the whole cluster, as it must for a node's metrics.
     pub async fn admit_reader(&self, mut headers: HeaderMap) -> Result<(), Refusal> {
-        self.context.tokens.admit(&self.context, "", &mut headers).await.map(drop)
+        self.context.tokens.admit(&self.context, "", &mut headers, Instant::now()).await.map(drop)
     }
 
     /// Refuses the calls that wait for their turn, and all that would have to.

@@ -19,6 +19,7 @@ use http::{HeaderMap, header::AUTHORIZATION};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
+use tollgate_definitions::text;
 use tollgate_limiter::SecretHash;
 use tollgate_replica::{call::ReplicaError, clock, handle::Status};
 
@@ -41,7 +42,8 @@ impl AccessRules {
     /// Reads the administrator's secret from its file. The error is for people.
     pub fn read(required: bool, administrator: Option<&Path>) -> Result<AccessRules, String> {
         let Some(file) = administrator else { return Ok(AccessRules { required, administrator: None }) };
-        let text = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))?;
+        let bytes = fs::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
+        let text = text::decode(bytes).map_err(|fault| format!("{}: {fault}", file.display()))?;
         let secret = text.trim();
         if secret.len() < SECRET_BYTES_MIN || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(format!(
@@ -239,6 +241,15 @@ mod tests {
             ("short", false),
             ("0123456789abcdef 0123456789abcdef", false),
             ("0123456789abcdef0123456789abcdef\n", true),
+            ("\u{feff}0123456789abcdef0123456789abcdef\r\n", true),
+            (
+                "0123456789abcdef0123456789abcdef"
+                    .chars()
+                    .flat_map(|char| [char, '\0'])
+                    .collect::<String>()
+                    .as_str(),
+                true,
+            ),
         ] {
             fs::write(&file, text).unwrap();
             assert_eq!(AccessRules::read(true, Some(&file)).is_ok(), is_good, "{text:?}");

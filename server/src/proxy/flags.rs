@@ -38,7 +38,7 @@ pub struct Flags {
     #[arg(long, env = "TOLLGATE_PROXY_LISTEN_HTTP", value_name = "IP:PORT")]
     pub listen_http: Option<SocketAddr>,
 
-    /// The longest that a call waits for its turn, up to 1h.
+    /// The longest that a call waits for its turn, unless its route has a `max_wait`. Up to 1h.
     #[arg(long, env = "TOLLGATE_PROXY_MAX_WAIT", value_name = "DURATION", default_value = "60s")]
     pub max_wait: Pause,
 
@@ -47,7 +47,7 @@ pub struct Flags {
     pub vendor_timeout: Pause,
 
     /// Serve only callers that present a token of the cluster.
-    #[arg(long, env = "TOLLGATE_PROXY_REQUIRE_TOKENS")]
+    #[arg(long, env = "TOLLGATE_PROXY_REQUIRE_TOKENS", value_parser = clap::builder::BoolishValueParser::new())]
     pub require_tokens: bool,
 
     /// Serve callers over TLS, with these files (PEM).

@@ -79,7 +79,14 @@ pub fn monitoring(
     let health = move |headers: HeaderMap| async move {
         let (is_good, lines) = for_health.0.health();
         let may_read = !needs_token || for_health.0.admit_reader(headers).await.is_ok();
-        (status(is_good), if may_read { lines } else { "send a token to see the upstreams\n".to_owned() })
+        (
+            status(is_good),
+            if may_read {
+                lines
+            } else {
+                "to see why, send a token that allows `reading` on `**`\n".to_owned()
+            },
+        )
     };
     let metrics = move |headers: HeaderMap| async move {
         let ((proxy, registry), form) = (&*shared, Exposition::wanted(&headers));

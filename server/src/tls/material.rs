@@ -66,7 +66,11 @@ pub struct Files {
 impl Files {
     /// Reads them.
     pub fn read(settings: &PortTls) -> Result<Files, TlsError> {
-        let read = |file: &PathBuf| fs::read(file).map_err(|error| TlsError::new(file, error));
+        let read = |file: &PathBuf| {
+            fs::read(file)
+                .map(tollgate_definitions::text::to_utf8)
+                .map_err(|error| TlsError::new(file, error))
+        };
         Ok(Files {
             certificate: read(&settings.certificate)?,
             key: read(&settings.key)?,

@@ -105,6 +105,10 @@ fn order_and_totals_are_over_all_pages_and_a_dead_node_has_its_reason() {
     let seen = || get(&follower, "/v1/cluster");
     eventually("it is missed", || seen()["members"][leader as usize - 1]["health"] == "unreachable");
     let warnings = seen()["warnings"].to_string();
+    eventually("a piped `top` names it", || {
+        let top = cluster.command(&["top", "--nodes", &follower]).output().unwrap();
+        String::from_utf8_lossy(&top.stdout).contains(&format!("no connection to node {leader}"))
+    });
     kill(cluster.process(leader), Signal::SIGCONT).unwrap();
     assert!(warnings.contains(&format!("no connection to node {leader} at 127.0.0.1")), "{warnings}");
 }

@@ -18,7 +18,7 @@ use ratatui::{
 };
 use tokio::sync::{mpsc, watch};
 use tollgate_client::Client;
-use tollgate_presentation::json as shown;
+use tollgate_presentation::{health, json as shown};
 
 use self::screen::Screen;
 use super::{Failure, Output, duration};
@@ -42,7 +42,14 @@ pub struct Args {
 /// Shows the resources until `q` is pressed. Where nobody watches, as in a pipe, it shows them once.
 pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode, Failure> {
     if output == Output::Json || !io::stdout().is_terminal() || !io::stdin().is_terminal() {
-        let overview = read::all_pages(client, &args.prefix).await?;
+        let mut overview = read::all_pages(client, &args.prefix).await?;
+        // A token for some resources does not cover the cluster.
+        let of_nodes = client.cluster().get().await.map(|view| health::warnings(&view)).unwrap_or_default();
+        for warning in of_nodes {
+            if !overview.notices.contains(&warning) {
+                overview.notices.push(warning);
+            }
+        }
         output.print(|| cells::plain(&overview), || shown::overview(&overview))?;
         return Ok(ExitCode::SUCCESS);
     }

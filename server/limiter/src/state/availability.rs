@@ -105,11 +105,18 @@ impl Availability {
         self.set_pause(key, Some(PausedUntil { until, reason: pause.reason.clone() }));
     }
 
-    /// Pauses the resource as a whole until then, unless an operator has paused it for longer.
-    pub(crate) fn pause_at_least(&mut self, until: ClusterTime, reason: Label) {
-        if self.pause.as_ref().is_none_or(|pause| pause.until.is_some_and(|end| end < until)) {
-            self.pause = Some(PausedUntil { until: Some(until), reason });
-        }
+    /// Pauses the resource as a whole until then, unless an operator has paused it for longer. A shorter pause stays in the
+    /// reason, because resuming ends both.
+    pub(crate) fn pause_at_least(&mut self, now: ClusterTime, until: ClusterTime, reason: Label) {
+        let reason = match &self.pause {
+            Some(pause) if pause.until.is_none_or(|end| end >= until) => return,
+            Some(pause) if pause.until > Some(now) => {
+                let both = format!("{reason}; also paused by an operator: {}", pause.reason);
+                Label::new(both.trim_end_matches([':', ' '])).unwrap_or_else(|_| pause.reason.clone())
+            }
+            _ => reason,
+        };
+        self.pause = Some(PausedUntil { until: Some(until), reason });
     }
 
     /// Moves the ends of all pauses.

@@ -108,7 +108,8 @@ impl Staging {
         state.availability.postpone_pauses(self.began.cluster.since(present));
         if self.pause && !unknown_for.is_zero() {
             let reason = Label::new(PAUSE_REASON).expect("it is a label");
-            state.availability.pause_at_least(present.max(self.began.cluster) + unknown_for, reason);
+            let now = present.max(self.began.cluster);
+            state.availability.pause_at_least(now, now + unknown_for, reason);
         }
         self.resources.insert(Shared::new(state));
         Ok(())

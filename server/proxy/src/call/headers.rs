@@ -47,6 +47,13 @@ pub fn for_vendor(mut headers: HeaderMap, origin: &Origin) -> HeaderMap {
     let takes_gzip = list(&headers, header::ACCEPT_ENCODING).any(accepts_gzip);
     remove_hop_by_hop(&mut headers);
     headers.remove(header::EXPECT);
+    // A load balancer in front of the proxy adds addresses that are none of the vendor's business.
+    let is_internal = |name: &&HeaderName| {
+        matches!(name.as_str(), "forwarded" | "x-real-ip") || name.as_str().starts_with("x-forwarded-")
+    };
+    for name in headers.keys().filter(is_internal).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
     if takes_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONNECTION, HeaderValue::from_static("te"));

@@ -52,7 +52,9 @@ impl Call {
     ) -> Result<Box<Call>, Refusal> {
         let (mut head, body) = request.into_parts();
         let context = &upstream.context;
-        let bearer = context.tokens.admit(context, upstream.resource(), &mut head.headers).await?;
+        let patience = terms::wait(&head.headers, context.settings.max_wait)?;
+        let bearer =
+            context.tokens.admit(context, upstream.resource(), &mut head.headers, arrived + patience).await?;
         let target = target(&head.uri, &upstream.prefix)?;
         let definition = upstream.definition.get(&context.client, upstream.resource()).await?;
 
@@ -61,8 +63,8 @@ impl Call {
         let preset = upstream.preset(&definition);
         let of_preset = preset.as_ref().map(|preset| find(&preset.routes));
         let route = find(&upstream.config.routes).over(of_preset.unwrap_or_default());
-        let max_wait = route.settings.max_wait.unwrap_or(context.settings.max_wait);
-        let deadline = arrived + terms::wait(&head.headers, max_wait)?;
+        let deadline = arrived
+            + route.settings.max_wait.map_or(Ok(patience), |most| terms::wait(&head.headers, most))?;
 
         let upload = Upload::read(&upstream.memory, body, &route, deadline).await?;
         let subject =

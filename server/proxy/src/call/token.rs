@@ -5,14 +5,19 @@ use std::{num::NonZeroUsize, sync::Arc, time::Duration};
 use http::{HeaderMap, StatusCode};
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::{sync::OnceCell, time::Instant};
-use tollgate_client::{Error, v1::CheckTokenResponse};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep},
+};
+use tollgate_client::{Client, Error, v1::CheckTokenResponse};
 
 use super::headers::{CREDENTIALS, text};
 use crate::{refusal::Refusal, upstream::Context};
 
 /// A revoked token works for at most this long.
 const REMEMBERED_FOR: Duration = Duration::from_secs(2);
+
+const PAUSE: Duration = Duration::from_millis(200);
 
 const REMEMBERED_MAX: NonZeroUsize = NonZeroUsize::new(10_000).expect("it is not 0");
 
@@ -42,20 +47,18 @@ impl Tokens {
         context: &Context,
         resource: &str,
         headers: &mut HeaderMap,
+        deadline: Instant,
     ) -> Result<Option<Arc<CheckTokenResponse>>, Refusal> {
         let unknown = |message| Refusal::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", message);
         let Some(secret) = take_secret(headers) else {
-            let message =
-                "a token of Tollgate is required: send it as your API key, or in the header Tollgate-Token";
+            let message = "a token from `tollgate token create` is required: send it as your API key, or in the header Tollgate-Token";
             return if context.settings.require_tokens { Err(unknown(message)) } else { Ok(None) };
         };
         let invalid = || unknown("the token is not valid: it was never created, was revoked, or has expired");
         if secret.len() > SECRET_BYTES_MAX {
             return Err(invalid());
         }
-        let check = self.check(&secret, resource);
-        let ask = || async { context.client.tokens().check(&secret, resource).await.map(Arc::new) };
-        match Box::pin(check.get_or_init(ask)).await.clone()? {
+        match Box::pin(self.ask(&context.client, (&secret, resource), deadline)).await? {
             bearer if bearer.name.is_empty() => Err(invalid()),
             bearer if bearer.allowed => Ok(Some(bearer)),
             _ => {
@@ -64,6 +67,25 @@ impl Tokens {
                 let message = format!("the token does not allow {wanted}{resource}");
                 Err(Refusal::new(StatusCode::FORBIDDEN, "NOT_PERMITTED", message))
             }
+        }
+    }
+
+    /// While the cluster is away, a call waits for it as long as it would for its turn.
+    async fn ask(
+        &self,
+        client: &Client,
+        (secret, resource): (&str, &str),
+        deadline: Instant,
+    ) -> Result<Arc<CheckTokenResponse>, Error> {
+        let ask = || async {
+            client.clone().with_deadline(REMEMBERED_FOR).tokens().check(secret, resource).await.map(Arc::new)
+        };
+        loop {
+            match self.check(secret, resource).get_or_init(ask).await.clone() {
+                Err(error) if error.is_temporary() && Instant::now() + PAUSE < deadline => {}
+                checked => return checked,
+            }
+            sleep(PAUSE).await;
         }
     }
 

@@ -26,6 +26,11 @@ pub fn relay(call: &Call, Exchange { response, mut ticket, kept }: Exchange) -> 
     let links = Links::new(&call.upstream.origin, &call.base_url, &call.upstream.prefix);
     links.rewrite_headers(&mut head.headers);
 
+    if is_event_stream(&head.headers) {
+        // Otherwise an nginx in front of the proxy would hold the events back.
+        head.headers.insert("x-accel-buffering", header::HeaderValue::from_static("no"));
+    }
+
     let is_served = head.status.is_success() && head.status != StatusCode::PARTIAL_CONTENT;
     let coding = Coding::of(&head.headers).filter(|_| is_served);
     let mut meter =

@@ -8,6 +8,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use tokio::{sync::mpsc, time::timeout};
 use tollgate_client::Outcome;
+use tracing::warn;
 
 use super::json::Rewriter;
 use crate::{
@@ -61,11 +62,14 @@ impl Stream {
                 }
             };
             let frame = tokio::select! {
-                biased;
-                () = lost => return None,
-                frame = body.frame() => frame.transpose().ok()?,
-                () = frames.closed() => return None,
-            };
+                            biased;
+                            () = lost => {
+             warn!("an answer is cut off, because its lease could not be renewed");
+             return None;
+            }
+                            frame = body.frame() => frame.transpose().ok()?,
+                            () = frames.closed() => return None,
+                        };
             let mut data = match frame.map(Frame::into_data) {
                 Some(Ok(data)) => data,
                 Some(Err(trailers)) => break Some(trailers),

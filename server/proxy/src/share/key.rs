@@ -12,12 +12,11 @@ use crate::call::{Call, headers::CREDENTIALS};
 
 pub type Hash = [u8; 32];
 
-const IRRELEVANT: [&str; 14] = [
+const IRRELEVANT: [&str; 12] = [
     "baggage",
     "cache-control",
     "connection",
     "content-length",
-    "forwarded",
     "pragma",
     "sentry-trace",
     "te",
@@ -25,12 +24,10 @@ const IRRELEVANT: [&str; 14] = [
     "tracestate",
     "user-agent",
     "via",
-    "x-real-ip",
     "x-request-id",
 ];
 
-const IRRELEVANT_PREFIXES: [&str; 5] =
-    ["x-stainless-", "x-forwarded-", "x-amzn-trace-", "x-datadog-", "x-b3-"];
+const IRRELEVANT_PREFIXES: [&str; 4] = ["x-stainless-", "x-amzn-trace-", "x-datadog-", "x-b3-"];
 
 /// What the keys of answers begin with that are not about one record: lists, searches and queries.
 const LISTS: &str = "http/-/";

@@ -39,7 +39,7 @@ impl Proxy {
 }
 
 fn state(upstream: &Upstream) -> Result<String, String> {
-    if let Some(problem) = upstream.definition.problem() {
+    if let Some(problem) = upstream.definition.problem().or_else(|| upstream.pool.problem()) {
         return Err(problem);
     }
     let backlog = upstream.waiters.backlog();

@@ -309,7 +309,7 @@ proptest! {
             // A bucket that was just full again begins anew to keep room for late calls, so it may have that much less.
             let resource = limiter.resource(stamp, &name).unwrap().resource;
             for limit in resource.limits.iter().filter(|_| !resource.dispatch_tolerance.is_zero()) {
-                let crate::model::LimitKind::TokenBucket(bucket) = &limit.kind else { continue };
+                let LimitKind::TokenBucket(bucket) = &limit.kind else { continue };
                 let kept_back = bucket.capacity / 2;
                 let counters: Vec<_> = is.keys().filter(|(name, _)| *name == limit.name).cloned().collect();
                 for counter in counters {
