@@ -9,7 +9,7 @@ import time
 import grpc
 from tollgate.v1 import permit_pb2, resource_pb2
 
-from conftest import slots
+from conftest import seconds, slots
 
 SLOTS = 25  # As Salesforce's.
 CLIENTS = 16
@@ -74,7 +74,7 @@ def crash_clients(cluster, resource, count, directory):
         assert time.monotonic() < deadline, "a crashed client keeps a slot"
         time.sleep(0.1)
         acquire_and_release(cluster, resource)
-    granted = [acquire(cluster, resource) for _ in range(count)]
+    granted = [acquire(cluster, resource, lease=seconds(PATIENCE_S)) for _ in range(count)]
     assert all(a.HasField("granted") for a in granted)
     assert acquire(cluster, resource).HasField("denied")
 
@@ -109,8 +109,8 @@ def held_now(cluster, resource):
     return cluster.nodes[0].resources.GetResourceUsage(request, timeout=30).held
 
 
-def acquire(cluster, resource):
-    return cluster.nodes[1].permits.AcquirePermit(permit_pb2.AcquirePermitRequest(resource=resource), timeout=30)
+def acquire(cluster, resource, **fields):
+    return cluster.nodes[1].permits.AcquirePermit(permit_pb2.AcquirePermitRequest(resource=resource, **fields), timeout=30)
 
 
 def acquire_and_release(cluster, resource):
