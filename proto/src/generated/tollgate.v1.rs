@@ -78,7 +78,7 @@ pub struct AcquirePermitRequest {
     /// `result_ttl`. If you release it without a result, or its lease expires, the next request gets a permit. A permit
     /// with a coalesce_key always has a lease: 60 s by default if it holds no slots.
     ///
-    /// The server tells calls apart only by the resource, the team (`Token.team`) and this key, so the key must include
+    /// The server identifies a call only by the resource, the team (`Token.team`) and this key, so the key must include
     /// everything that affects the result. Not allowed with `alternatives`, or in AcquirePermits.
     #[prost(string, tag = "15")]
     pub coalesce_key: ::prost::alloc::string::String,
@@ -6633,7 +6633,7 @@ pub mod token_service_client {
                 .insert(GrpcMethod::new("tollgate.v1.TokenService", "RevokeToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells what the bearer of a secret may do. `tollgate proxy` checks its callers with it. Any caller that the node
+        /// Returns what a token's secret allows. `tollgate proxy` checks its callers with it. Any caller that the node
         /// serves may ask, because the answer reveals nothing that the secret itself would not.
         pub async fn check_token(
             &mut self,
@@ -6708,7 +6708,7 @@ pub mod token_service_server {
             tonic::Response<super::RevokeTokenResponse>,
             tonic::Status,
         >;
-        /// Tells what the bearer of a secret may do. `tollgate proxy` checks its callers with it. Any caller that the node
+        /// Returns what a token's secret allows. `tollgate proxy` checks its callers with it. Any caller that the node
         /// serves may ask, because the answer reveals nothing that the secret itself would not.
         async fn check_token(
             &self,
