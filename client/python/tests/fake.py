@@ -35,6 +35,7 @@ class Fake:
         self.use_within = "5s"
         self.lease = "5s"
         self._held = set()
+        self.granted = 0
         self.highest = 0
         self._released = []
         self._lock = threading.Lock()
@@ -73,6 +74,9 @@ class Fake:
                     "useWithin": self.use_within,
                     "waited": message.get("waitedFor", "0s"),
                 }
+                if message["requestId"] in self._held:
+                    permit["replayed"] = True
+                self.granted += 1
                 self._held.add(message["requestId"])
                 self.highest = max(self.highest, len(self._held))
                 if self.slots:

@@ -4,6 +4,7 @@ import math
 import os
 import subprocess
 import sys
+import threading
 import time
 
 import httpx
@@ -189,6 +190,31 @@ def test_what_a_waiting_request_is_granted_after_its_caller_has_gone_goes_back(m
         node.slots = 1
         asyncio.run(give_up())
         node.wait_for(lambda: node.released)
+        assert not node.held
+
+
+def test_a_request_that_arrives_after_the_question_about_it_goes_back_too():
+    arrives = threading.Event()
+
+    def answer(method, message):
+        if method == "AcquirePermit" and "maxWait" in message:
+            arrives.wait()
+        elif method == "AcquirePermit" and message.get("attempt", 0) > 2:
+            node.wait_for(lambda: node.granted == 2)
+
+    async def give_up():
+        asking = asyncio.ensure_future(tollgate.AsyncClient(node.address).acquire("a", max_wait=60))
+        await asyncio.to_thread(node.wait_for, lambda: node.calls)
+        asking.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await asking
+
+    with Fake(answer) as node:
+        node.slots, node.streams = 1, False
+        asyncio.run(give_up())
+        node.wait_for(lambda: node.released)
+        arrives.set()
+        node.wait_for(lambda: len(node.released) == 2)
         assert not node.held
 
 

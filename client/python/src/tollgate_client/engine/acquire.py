@@ -109,7 +109,7 @@ def _decided(cluster: Cluster, request: PermitRequest, message: Message, tries: 
 
 async def _give_back(cluster: Cluster, request: PermitRequest, message: Message, tries: int) -> None:
     """Ends what was granted to a request that was given up. One that waited may be granted a permit later, by a node that has not
-    noticed yet that its caller has gone, so there is a second look."""
+    noticed yet that its caller has gone, so there is a second look. A new permit settles nothing: the question came first."""
     at_once = {name: value for name, value in message.items() if name != "maxWait"}
     try:
         if not await _end_unheard(cluster, request, at_once, tries) and "maxWait" in message:
@@ -120,7 +120,7 @@ async def _give_back(cluster: Cluster, request: PermitRequest, message: Message,
 
 
 async def _end_unheard(cluster: Cluster, request: PermitRequest, message: Message, tries: int) -> bool:
-    """Asks once more by the request id: the answer is the permit that was granted, if one was. Then it ends."""
+    """Asks once more by the request id, and ends the permit in the answer. True if an earlier try was granted that permit."""
     answered = await cluster.call(
         "PermitService/AcquirePermit",
         lambda tried: {**message, "attempt": tries + tried.number},
@@ -130,7 +130,7 @@ async def _end_unheard(cluster: Cluster, request: PermitRequest, message: Messag
     if granted is None:
         return False
     _end_unused(cluster, request, granted)
-    return True
+    return bool(granted.get("replayed"))
 
 
 def _end_unused(cluster: Cluster, request: PermitRequest, granted: Message) -> None:
