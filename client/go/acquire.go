@@ -119,7 +119,7 @@ func (c *Client) decide(ctx context.Context, request *Request, waited time.Durat
 		Resource: request.Resource, Operation: request.Operation, Cost: request.Cost, Amounts: request.Amounts,
 		Consumer: request.Consumer, Subject: request.Subject, Key: request.Key, Priority: request.Priority,
 		MaxWait: optional(min(wait, waitMax)), Lease: optional(request.Lease), Alternatives: request.Alternatives, RequestID: cmp.Or(request.RequestID, newID()),
-		CoalesceKey: request.coalesceKey,
+		CoalesceKey: request.coalesceKey, isNamed: request.RequestID != "",
 	}
 	asked := &call{method: "PermitService/AcquirePermit", kind: acquireCall, deadline: deadlineDefault, wait: min(wait, waitMax), acquire: message, began: began}
 	// sentAt is when the first try since the last denial was made: nothing was granted before.
@@ -189,22 +189,24 @@ func (c *Client) giveBackLater(message *acquireMessage, granted *grantedPermit) 
 	})
 }
 
-// giveBack asks once more: the answer is the permit that it was granted, if it was, and that ends. One that could wait may be granted after that, by a
-// node that has not noticed yet that its caller has gone, so it is asked for again.
+// giveBack asks once more by the request id, and ends the permit in the answer. Only a replayed permit settles the matter: the question may overtake the
+// request, or reach a node that has not noticed yet that the caller has gone. So there is a second look.
 func (c *Client) giveBack(message acquireMessage) {
-	looks := 1
-	if message.MaxWait != nil {
-		looks = 2
+	if message.isNamed {
+		// Its caller may have repeated it, and be using that permit.
+		return
 	}
 	message.MaxWait, message.WaitedFor = nil, nil
-	for look := range looks {
+	for look := range 2 {
 		time.Sleep(time.Duration(look) * secondLookAfter)
 		message.Attempt++
 		var answer acquireAnswer
 		asked := &call{method: "PermitService/AcquirePermit", message: same(message), deadline: giveBackDeadline}
 		if err := c.ask(context.Background(), asked, &answer); err == nil && answer.Granted != nil {
 			_, _, _ = c.release(releaseMessage{PermitID: answer.Granted.PermitID, Outcome: NotSent}, giveBackDeadline)
-			return
+			if answer.Granted.Replayed {
+				return
+			}
 		}
 	}
 }

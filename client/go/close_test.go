@@ -46,11 +46,11 @@ func TestAPipelineHandsItsTasksBackWhenItsClientIsClosed(t *testing.T) {
 
 func TestCloseReturnsWhatIsGrantedToSingleRequestsThatWait(t *testing.T) {
 	node, client := startNode(t)
-	node.slots, node.old, node.deaf = 0, true, true
-	go func() { _, _ = client.Acquire(t.Context(), Request{Resource: "hubspot/acme", MaxWait: time.Second}) }()
-	until(t, "it waits", func() bool { return len(node.asked("AcquirePermit")) == 1 })
+	node.slots, node.old = 0, true
+	go func() { _, _ = client.Acquire(t.Context(), Request{Resource: "hubspot/acme", MaxWait: time.Minute}) }()
+	until(t, "it waits", func() bool { return len(node.asked("AcquirePermit")) > 0 })
 	client.Close()
-	if len(node.asked("AcquirePermit")) == 1 {
+	if !slices.ContainsFunc(node.asked("AcquirePermit"), func(asked map[string]any) bool { return asked["maxWait"] == nil }) {
 		t.Fatal("nobody has asked whether it was granted")
 	}
 }

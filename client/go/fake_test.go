@@ -33,9 +33,11 @@ type fakeNode struct {
 	// calls that others want, by coalesce key, and what they came to.
 	makers  map[string]string
 	results map[string]any
-	// deaf: it does not notice that a caller has gone.
-	deaf  bool
-	lease time.Duration
+	// holdUp is called before a request for a permit is decided.
+	holdUp func(attempt int)
+	// decided counts those requests, and permits what they were granted.
+	decided, permits int
+	lease            time.Duration
 	// isRate: it has no slots, but permits that count for good.
 	isRate bool
 	// old: it has no streams for this client.
@@ -48,7 +50,7 @@ func startNode(t *testing.T) (*fakeNode, *Client) {
 	node := &fakeNode{
 		calls: map[string][]map[string]any{}, faults: map[string][]string{}, finals: map[string]string{}, held: map[string]time.Time{}, granted: map[string]string{},
 		makers: map[string]string{}, results: map[string]any{},
-		slots: 5, lease: time.Minute,
+		slots: 5, lease: time.Minute, holdUp: func(int) {},
 	}
 	node.Server = httptest.NewUnstartedServer(node)
 	node.Config.Protocols = &http.Protocols{}
@@ -78,11 +80,7 @@ func (n *fakeNode) newClient(t *testing.T) *Client {
 // hasNoRoomYet has it deny permits for a moment.
 func (node *fakeNode) hasNoRoomYet() {
 	node.slots = 0
-	time.AfterFunc(100*time.Millisecond, func() {
-		node.mutex.Lock()
-		defer node.mutex.Unlock()
-		node.slots = 1
-	})
+	time.AfterFunc(100*time.Millisecond, func() { node.setSlots(1) })
 }
 
 func (n *fakeNode) ServeHTTP(writer http.ResponseWriter, request *http.Request) {
@@ -131,7 +129,13 @@ func (n *fakeNode) answer(ctx context.Context, method string, message map[string
 	id, _ := message["permitId"].(string)
 	switch method {
 	case "AcquirePermit":
-		return n.acquire(ctx, message)
+		attempt, _ := message["attempt"].(float64)
+		n.holdUp(int(attempt))
+		answer := n.acquire(ctx, message)
+		n.mutex.Lock()
+		defer n.mutex.Unlock()
+		n.decided++
+		return answer
 	case "RenewPermit", "ReleasePermit":
 		n.mutex.Lock()
 		defer n.mutex.Unlock()
@@ -148,6 +152,10 @@ func (n *fakeNode) answer(ctx context.Context, method string, message map[string
 			return map[string]any{"lease": optional(n.lease)}
 		}
 		delete(n.held, id)
+		if message["outcome"] == string(NotSent) {
+			// Its request is decided anew if it comes again.
+			maps.DeleteFunc(n.granted, func(_, permit string) bool { return permit == id })
+		}
 		for key, maker := range n.makers {
 			if result, isShared := message["result"]; maker == id && isShared {
 				n.results[key] = result
@@ -179,7 +187,8 @@ func (n *fakeNode) acquire(ctx context.Context, message map[string]any) any {
 		n.expire()
 		isUnderWay := key != "" && !n.held[n.makers[key]].IsZero()
 		if !isReplayed && !isKnown && !isUnderWay && len(n.held) < n.slots {
-			id = fmt.Sprintf("p%d", len(n.granted)+1)
+			n.permits++
+			id = fmt.Sprintf("p%d", n.permits)
 			n.granted[requestID], n.held[id], n.makers[key] = id, time.Now().Add(n.lease), id
 		}
 		n.mutex.Unlock()
@@ -193,7 +202,7 @@ func (n *fakeNode) acquire(ctx context.Context, message map[string]any) any {
 			granted := map[string]any{"permitId": id, "lease": optional(n.lease), "resource": message["resource"], "slots": []Slot{{Limit: "slots"}}, "replayed": isReplayed}
 			return map[string]any{"granted": granted}
 		}
-		if time.Now().After(ends) || (ctx.Err() != nil && !n.deaf) {
+		if time.Now().After(ends) || ctx.Err() != nil {
 			reason := "DENIAL_REASON_LIMIT_EXHAUSTED"
 			if isUnderWay {
 				reason = "DENIAL_REASON_CALL_UNDER_WAY"
@@ -208,6 +217,18 @@ func (n *fakeNode) heldPermits() int {
 	defer n.mutex.Unlock()
 	n.expire()
 	return len(n.held)
+}
+
+func (n *fakeNode) decidedRequests() int {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return n.decided
+}
+
+func (n *fakeNode) setSlots(slots int) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	n.slots = slots
 }
 
 // expire needs the lock.

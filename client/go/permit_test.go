@@ -85,50 +85,6 @@ func TestALeaseIsRenewedUntilItIsLost(t *testing.T) {
 	}
 }
 
-func TestWhoeverGivesUpLeavesNothingTaken(t *testing.T) {
-	node, client := startNode(t)
-	node.slots = 1
-	permit, err := client.Acquire(t.Context(), Request{Resource: "hubspot/acme"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Minute}); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatal(err)
-	}
-	_ = permit.Release()
-	client.Close()
-	if held := node.heldPermits(); held != 0 {
-		t.Fatal(held)
-	}
-}
-
-func TestWhatIsGrantedToACallerThatHasGoneGoesBack(t *testing.T) {
-	node, client := startNode(t)
-	node.slots, node.deaf = 0, true
-	ctx, cancel := context.WithCancel(t.Context())
-	go func() {
-		for len(node.asked("AcquirePermit")) == 0 {
-			time.Sleep(time.Millisecond)
-		}
-		cancel()
-	}()
-	if _, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Minute}); !errors.Is(err, context.Canceled) {
-		t.Fatal(err)
-	}
-	until(t, "it is asked for", func() bool { return len(node.asked("AcquirePermit")) == 2 })
-	time.Sleep(100 * time.Millisecond)
-	node.mutex.Lock()
-	node.slots = 1
-	node.mutex.Unlock()
-	until(t, "it is granted", func() bool { return node.heldPermits() == 1 })
-	client.Close()
-	if held := node.heldPermits(); held != 0 {
-		t.Fatal(held)
-	}
-}
-
 func TestCloseGivesBackWhatIsHeld(t *testing.T) {
 	node, client := startNode(t)
 	for range 3 {

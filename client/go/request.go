@@ -54,7 +54,7 @@ type Request struct {
 	// Alternatives are other resources that can serve the call. The first one with room is used, and Permit.Resource names it.
 	Alternatives []Alternative
 	// RequestID repeats a request whose outcome is unknown: see Error.RequestID. What was granted to it before goes back, and a new permit is returned.
-	// Default: a new id.
+	// If its context ends, repeat it once more, or a slot may stay taken until its lease ends. Default: a new id.
 	RequestID string
 
 	// Vendor names the preset that interprets responses. Default: that of the resource.

@@ -45,6 +45,9 @@ type acquireMessage struct {
 	WaitedFor    *span            `json:"waitedFor,omitempty" pb:"13"`
 	Alternatives []Alternative    `json:"alternatives,omitempty" pb:"14"`
 	CoalesceKey  string           `json:"coalesceKey,omitempty" pb:"15"`
+
+	// isNamed: the caller has chosen the request id.
+	isNamed bool
 }
 
 type acquireAnswer struct {

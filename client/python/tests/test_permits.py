@@ -171,51 +171,33 @@ def test_a_slot_is_given_back_for_as_long_as_it_is_held(monkeypatch):
         node.wait_for(lambda: not node.held)
 
 
-def test_what_a_waiting_request_is_granted_after_its_caller_has_gone_goes_back(monkeypatch):
-    monkeypatch.setattr(engine_acquire, "SECOND_LOOK_AFTER", 0.1)
+@pytest.mark.parametrize("max_wait", [0, 60])
+@pytest.mark.parametrize("is_denied", [True, False])
+def test_what_is_granted_after_the_question_about_it_goes_back(node, monkeypatch, is_denied, max_wait):
+    monkeypatch.setattr(engine_acquire, "SECOND_LOOK_AFTER", 0)
+    arrives, of_question = threading.Event(), 0 if is_denied else 1
 
     def answer(method, message):
-        if method != "AcquirePermit" or len(node.of(method)) > 2:
-            return None
-        return Fake.HANG if "maxWait" in message else {"denied": {}}
-
-    async def give_up():
-        asking = asyncio.ensure_future(tollgate.AsyncClient(node.address).acquire("a", max_wait=60))
-        await asyncio.to_thread(node.wait_for, lambda: node.calls)
-        asking.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await asking
-
-    with Fake(answer) as node:
-        node.slots = 1
-        asyncio.run(give_up())
-        node.wait_for(lambda: node.released)
-        assert not node.held
-
-
-def test_a_request_that_arrives_after_the_question_about_it_goes_back_too():
-    arrives = threading.Event()
-
-    def answer(method, message):
-        if method == "AcquirePermit" and "maxWait" in message:
+        attempt = message.get("attempt", 1) if method == "AcquirePermit" else 0
+        if attempt == 1:
             arrives.wait()
-        elif method == "AcquirePermit" and message.get("attempt", 0) > 2:
-            node.wait_for(lambda: node.granted == 2)
+        elif attempt > 2:
+            node.wait_for(lambda: node.granted > of_question)
+        return {"denied": {}} if attempt == 2 and is_denied else None
 
     async def give_up():
-        asking = asyncio.ensure_future(tollgate.AsyncClient(node.address).acquire("a", max_wait=60))
+        asking = asyncio.ensure_future(tollgate.AsyncClient(node.address).acquire("a", max_wait=max_wait))
         await asyncio.to_thread(node.wait_for, lambda: node.calls)
         asking.cancel()
         with pytest.raises(asyncio.CancelledError):
             await asking
 
-    with Fake(answer) as node:
-        node.slots, node.streams = 1, False
-        asyncio.run(give_up())
-        node.wait_for(lambda: node.released)
-        arrives.set()
-        node.wait_for(lambda: len(node.released) == 2)
-        assert not node.held
+    node.slots, node._answer = 1, answer
+    asyncio.run(give_up())
+    node.wait_for(lambda: len(node.of("AcquirePermit")) > 1 and len(node.released) == of_question)
+    arrives.set()
+    node.wait_for(lambda: len(node.released) > of_question)
+    assert not node.held
 
 
 def test_a_dropped_permit_goes_back(node, client):

@@ -26,13 +26,11 @@ export class FakeCluster {
   held = new Map();
   /** What releases and reports told, by permit. */
   told = new Map();
-  /** Faults that are still to come: `{ method, fault }`, where the fault is `lose`, `drop`, a delay, or an error. */
+  /** Faults that are still to come: `{ method, fault }`, where the fault is `lose`, `drop`, a delay, an error, or a function to wait for first. */
   faults = [];
   /** Streams that are still to break before they are accepted, as at a node that dies. */
   streamsToBreak = 0;
   slots = 5;
-  /** Whether it knows at once that a caller has gone. */
-  noticesHangUps = true;
   lease = 60_000;
   useWithin = undefined;
   understood = {};
@@ -202,6 +200,7 @@ export class FakeCluster {
     const fault = index < 0 ? undefined : this.faults.splice(index, 1)[0].fault;
     if (fault === "drop") return void hangUp();
     if (fault?.reason) return fault;
+    if (typeof fault === "function") await fault();
     const answer = await this[method]?.(message, caller);
     if (fault === "lose") return void hangUp();
     if (typeof fault === "number") await new Promise((resolve) => setTimeout(resolve, fault));
@@ -241,9 +240,9 @@ export class FakeCluster {
       await new Promise((resolve) => {
         this.#waiting.push(resolve);
         setTimeout(resolve, left).unref();
-        if (this.noticesHangUps) caller.onLeave = resolve;
+        caller.onLeave = resolve;
       });
-      if (caller.hasLeft && this.noticesHangUps) return {};
+      if (caller.hasLeft) return {};
     }
   }
 
@@ -280,7 +279,9 @@ export class FakeCluster {
     if (result !== undefined && outcome !== "OUTCOME_OK" && outcome !== "OUTCOME_CLIENT_ERROR") {
       return { reason: "INVALID_FIELD", status: 400 };
     }
-    const { coalesceKey } = this.held.get(permitId);
+    const { coalesceKey, requestId } = this.held.get(permitId);
+    // Its request is decided anew if it comes again.
+    if (outcome === "OUTCOME_NOT_SENT") this.#granted.delete(requestId);
     if (result !== undefined && coalesceKey) this.results.set(coalesceKey, result);
     this.held.delete(permitId);
     this.told.set(permitId, message);

@@ -127,22 +127,6 @@ test("whoever gives up leaves no slot taken", async () => {
   await until(() => cluster.held.size === 0);
 });
 
-test("what is granted to a caller after it has gone goes back, too", async () => {
-  cluster.noticesHangUps = false;
-  cluster.slots = 0;
-  const caller = new AbortController();
-  const waits = client.permit("hubspot/acme", { maxWait: 60_000, signal: caller.signal });
-  await until(() => cluster.count("AcquirePermit") === 1);
-  caller.abort();
-  await assert.rejects(waits, { name: "AbortError" });
-  await until(() => cluster.count("AcquirePermits") === 1);
-  await new Promise((resolve) => setTimeout(resolve, 100));
-  cluster.resize(1);
-  await until(() => cluster.held.size === 1);
-  await client.close();
-  assert.equal(cluster.held.size, 0);
-});
-
 test("a lease is renewed, also when a renewal fails", async () => {
   cluster.lease = 3_000;
   cluster.faults = [{ method: "RenewPermit", fault: "drop" }];

@@ -1,6 +1,6 @@
 // Requests that wait: for long, and through the loss of a node.
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { describe, test } from "node:test";
 import { Client } from "tollgate-client";
 import { FakeCluster, until } from "./fake.mjs";
 
@@ -51,4 +51,33 @@ test("a late permit of a repeated try goes back", async (t) => {
   await assert.rejects(client.permit("hubspot/acme"), { reason: "TOO_LATE" });
   await until(() => cluster.told.has("p1"));
   assert.equal(cluster.told.get("p1").outcome, "OUTCOME_NOT_SENT");
+});
+
+describe("what is granted after the question about a request that was given up goes back", {
+  concurrency: true,
+}, () => {
+  for (const [slots, question] of ["denied", "granted"].entries()) {
+    for (const maxWait of [0, 60_000]) {
+      test(`the question is ${question}, maxWait ${maxWait}`, async (t) => {
+        const cluster = await FakeCluster.start(1, { streams: false });
+        t.after(() => cluster.stop());
+        const client = new Client({ nodes: cluster.nodes });
+        const caller = new AbortController();
+        const letQuestionPass = async () => {
+          caller.abort();
+          await until(() => cluster.count("AcquirePermits") > 0 && cluster.told.size === slots);
+          cluster.slots = 1;
+        };
+        cluster.slots = slots;
+        cluster.faults = [
+          { method: "AcquirePermit", fault: letQuestionPass },
+          { method: "AcquirePermits", fault: undefined },
+          { method: "AcquirePermits", fault: () => until(() => cluster.held.has(`p${slots + 1}`)) },
+        ];
+        await assert.rejects(client.permit("a", { maxWait, signal: caller.signal }), { name: "AbortError" });
+        await until(() => cluster.told.has(`p${slots + 1}`), "the permit of the first try goes back");
+        assert.equal(cluster.held.size, 0);
+      });
+    }
+  }
 });

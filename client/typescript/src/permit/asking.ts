@@ -152,7 +152,7 @@ export class Asking {
       // Who named a request may ask for it again.
       ...(!isGiven(this.#options.requestId) && {
         unwanted: this.#returnUnwanted,
-        abandoned: (tries) => unheard.giveBack({ ...request, maxWait: this.#maxWait }, tries),
+        abandoned: (tries) => unheard.giveBack({ ...request }, tries),
       }),
     });
     const { granted, result, denied: denial } = message;

@@ -59,7 +59,6 @@ export interface AcquireRequest {
   consumer?: string | undefined;
   subject?: string | undefined;
   coalesceKey?: string | undefined;
-  maxWait?: string | undefined;
   alternatives?: Alternative[] | undefined;
   [field: string]: unknown;
 }

@@ -45,32 +45,32 @@ export class UnheardRequests {
     try {
       // A crowd that gives up together is asked about together.
       while (this.#pending.length > 0) {
-        const denied = await this.#lookFor(this.#pending.splice(0, BATCH_MAX));
-        if (denied.length > 0) void this.#holdings.run(this.#lookAgain(denied));
+        const unsettled = await this.#lookFor(this.#pending.splice(0, BATCH_MAX));
+        if (unsettled.length > 0) void this.#holdings.run(this.#lookAgain(unsettled));
       }
     } finally {
       this.#isAsking = false;
     }
   }
 
-  /** The hang-up and the question take different connections: one who waited can be granted a permit after the question was answered. */
-  async #lookAgain(denied: Unheard[]): Promise<void> {
+  /** The question takes another connection than the request and its hang-up, so the request can be granted after the question was answered. */
+  async #lookAgain(unsettled: Unheard[]): Promise<void> {
     await sleep(SECOND_LOOK_AFTER);
-    await this.#lookFor(denied.map(({ request, attempt }) => ({ request, attempt: attempt + 1 })));
+    await this.#lookFor(unsettled.map(({ request, attempt }) => ({ request, attempt: attempt + 1 })));
   }
 
-  /** Ends the permits that these requests have. Gives back those that have none yet, and could wait for one. */
+  /** Ends the permits that these requests have. Returns those that may still be granted one: a new permit means that the question came first. */
   async #lookFor(requests: Unheard[]): Promise<Unheard[]> {
     const responses = await this.#ask(requests).catch(() => []);
     for (const response of responses) {
       const permitId = response?.granted?.permitId;
       if (permitId) void this.#holdings.run(release(this.#caller, permitId, { outcome: "not-sent" }, DEADLINE));
     }
-    return requests.filter(({ request }, index) => request.maxWait && responses[index]?.denied);
+    return requests.filter((_, index) => responses[index] && !responses[index].granted?.replayed);
   }
 
   async #ask(requests: Unheard[]): Promise<(AcquireResponse | undefined)[]> {
-    const messages = requests.map(({ request, attempt }) => ({ ...request, maxWait: undefined, attempt }));
+    const messages = requests.map(({ request, attempt }) => ({ ...request, attempt }));
     const terms = { deadline: DEADLINE, inBackground: true };
     if (messages.some(({ coalesceKey }) => coalesceKey)) {
       // The API takes one whose call others may make only by itself.
