@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import socket
+import subprocess
+import sys
 import time
 
 import httpx
@@ -139,3 +141,15 @@ def test_connections_are_used_again_and_closed(node):
         assert not idle()
 
     asyncio.run(run())
+
+
+def test_a_client_may_be_collected_while_the_first_request_starts_the_engine():
+    with Fake() as node:
+        program = f"""
+import gc, tollgate_client as tollgate
+from tollgate_client.engine import thread
+unused, start = [tollgate.Client("{node.address}")], thread._Thread
+thread._Thread = lambda: (unused.clear(), gc.collect(), start())[-1]
+tollgate.Client("{node.address}").permit("a").release()
+"""
+        subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -121,7 +121,8 @@ def rules(idempotent: bool, retries: Retries | int | None, patience: Seconds, ti
 
 
 def _close_later(cluster: Cluster) -> None:
-    if cluster.pid == os.getpid():
+    """The garbage collector may call this while the engine is being started. Until that runs, there are no connections."""
+    if cluster.pid == os.getpid() and thread.is_running():
         thread.start(cluster.close())
 
 

@@ -108,8 +108,8 @@ def _decided(cluster: Cluster, request: PermitRequest, message: Message, tries: 
 
 
 async def _give_back(cluster: Cluster, request: PermitRequest, message: Message, tries: int) -> None:
-    """Ends what was granted to a request that was given up. Only a replayed permit settles the matter: the question may overtake the
-    request, or reach a node that has not noticed yet that the caller has gone. So there is a second look."""
+    """Ends what was granted to a request that was given up. Only a replayed permit settles the matter: the question may overtake
+    the request, or reach a node that has not noticed yet that the caller has gone. So there is a second look."""
     at_once = {name: value for name, value in message.items() if name != "maxWait"}
     try:
         if not await _end_unheard(cluster, request, at_once, tries):

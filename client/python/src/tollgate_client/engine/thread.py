@@ -193,6 +193,11 @@ def _engine() -> _Thread:
     return _thread
 
 
+def is_running() -> bool:
+    """Whether the engine of this process has started."""
+    return _thread is not None
+
+
 def post(function: Callable[[], object]) -> None:
     """Has a function called in the engine's thread, which starts when it is first needed."""
     _engine().post(function)
