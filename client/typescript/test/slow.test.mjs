@@ -100,3 +100,13 @@ test("a release is sent although its deadline has passed in the program", async 
   await released;
   await until(() => cluster.held.size === 0, "the slot is free");
 });
+
+test("no try begins so close to the deadline that its outcome would be unknown", async (t) => {
+  const skip = clockOf(t);
+  const fetch = t.mock.fn(async () => {
+    skip(4_800);
+    throw new TypeError("fetch failed", { cause: { code: "ECONNREFUSED" } });
+  });
+  await assert.rejects(new Client({ nodes: "node:1", fetch, deadline: 5_000 }).permit("a"), { reason: "UNREACHABLE" });
+  assert.equal(fetch.mock.callCount(), 1);
+});

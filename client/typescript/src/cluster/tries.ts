@@ -10,6 +10,9 @@ import type { Fault } from "./fault.js";
 const TRY_TIMEOUT = 3_000;
 const TRY_TIMEOUT_MAX = 12_000;
 
+/** No try is repeated with less time than this, or a tenth of all: its answer would come too late, and leave open what became of it. */
+const ANSWER_MIN = 250;
+
 /** Between tries: the first failover is quick, a long outage is not made worse. */
 const PAUSE_MIN = 10;
 const PAUSE_MAX = 500;
@@ -27,6 +30,7 @@ export class Tries {
   /** No try so far can have taken effect. */
   isCertain = true;
   #endsAt: number;
+  readonly #answerMin: number;
   #timeout = TRY_TIMEOUT;
   /** What a node said last. It tells more than that another one could not be reached. */
   #spoken: Fault | undefined;
@@ -36,6 +40,7 @@ export class Tries {
 
   constructor(span: number) {
     this.#endsAt = this.askedAt + span;
+    this.#answerMin = Math.min(ANSWER_MIN, span / 10);
   }
 
   get left(): number {
@@ -71,7 +76,7 @@ export class Tries {
     // Twice as long each time, or what the node says, and a random part on top, so that those who failed together do not come back so.
     const told = Math.max(Math.min(PAUSE_MIN * 2 ** (this.count - 1), PAUSE_MAX), fault.retryAfter ?? 0);
     const pause = told * (1 + Math.random() / 2);
-    return this.#misconfigured.size >= cluster.size || pause >= this.left ? undefined : pause;
+    return this.#misconfigured.size >= cluster.size || pause + this.#answerMin >= this.left ? undefined : pause;
   }
 
   /** The error for the caller, when the deadline has passed before the next try. */
