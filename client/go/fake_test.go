@@ -38,8 +38,8 @@ type fakeNode struct {
 	// decided counts those requests, and permits what they were granted.
 	decided, permits int
 	lease            time.Duration
-	// isRate: it has no slots, but permits that count for good.
-	isRate bool
+	// useWithin is set if it has no slots, but permits that count for good.
+	useWithin time.Duration
 	// old: it has no streams for this client.
 	old bool
 	// connections are those that were made to it.
@@ -196,8 +196,8 @@ func (n *fakeNode) acquire(ctx context.Context, message map[string]any) any {
 			return map[string]any{"result": map[string]any{"result": result}}
 		}
 		if id != "" {
-			if n.isRate {
-				return map[string]any{"granted": map[string]any{"permitId": id, "useWithin": "0.250s", "resource": message["resource"], "waited": message["waitedFor"]}}
+			if n.useWithin > 0 {
+				return map[string]any{"granted": map[string]any{"permitId": id, "useWithin": optional(n.useWithin), "resource": message["resource"], "waited": message["waitedFor"]}}
 			}
 			granted := map[string]any{"permitId": id, "lease": optional(n.lease), "resource": message["resource"], "slots": []Slot{{Limit: "slots"}}, "replayed": isReplayed}
 			return map[string]any{"granted": granted}
@@ -244,7 +244,7 @@ func (n *fakeNode) asked(method string) []map[string]any {
 
 func until(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for range 1000 {
+	for range 6000 {
 		if holds() {
 			return
 		}

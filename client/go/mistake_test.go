@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -77,10 +78,13 @@ func listen(t *testing.T, answer string) string {
 }
 
 func TestWrongAddressesAreFoundInSeconds(t *testing.T) {
+	t.Parallel()
 	plain := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(plain.Close)
 	secure := httptest.NewTLSServer(http.NotFoundHandler())
 	t.Cleanup(secure.Close)
+	var cases sync.WaitGroup
+	defer cases.Wait()
 	for what, wrong := range map[string]struct{ address, cure string }{
 		"another web server":    {plain.Listener.Addr().String(), "TOLLGATE_NODES"},
 		"another service":       {listen(t, "SSH-2.0-OpenSSH_9.7\r\n"), "TOLLGATE_NODES"},
@@ -91,17 +95,16 @@ func TestWrongAddressesAreFoundInSeconds(t *testing.T) {
 		"plain HTTP by TLS":     {"https://" + plain.Listener.Addr().String(), "http://"},
 		"unknown authority":     {secure.URL, "TOLLGATE_CA"},
 	} {
-		t.Run(what, func(t *testing.T) {
-			t.Parallel()
-			client, err := New(wrong.address)
-			if err != nil {
-				t.Fatal(err)
-			}
+		client, err := New(wrong.address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		spawn(&cases, func() {
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
-			_, err = client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Minute})
+			_, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Minute})
 			if !hasReason(err, "UNREACHABLE") || !strings.Contains(err.Error(), wrong.cure) {
-				t.Error(err)
+				t.Error(what, err)
 			}
 		})
 	}

@@ -1,10 +1,11 @@
 package tollgate
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -63,8 +64,9 @@ func TestLostAnswersAreAskedForWithTheSameID(t *testing.T) {
 }
 
 func TestALeaseIsRenewedUntilItIsLost(t *testing.T) {
+	t.Parallel()
 	node, client := startNode(t)
-	node.lease = 600 * time.Millisecond
+	node.lease = 3 * time.Second
 	node.faults["RenewPermit"] = []string{"NO_LEADER"}
 	permit, err := client.Acquire(t.Context(), Request{Resource: "hubspot/acme"})
 	if err != nil {
@@ -99,9 +101,14 @@ func TestCloseGivesBackWhatIsHeld(t *testing.T) {
 }
 
 func TestThatNoNodeAnswersIsLoggedOnce(t *testing.T) {
-	var logged bytes.Buffer
+	// Clients of other tests log, too, and would race with the reader of a buffer.
+	logged, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer logged.Close()
 	before := slog.Default()
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
+	slog.SetDefault(slog.New(slog.NewTextHandler(logged, nil)))
 	defer slog.SetDefault(before)
 	client, err := New("127.0.0.1:9")
 	if err != nil {
@@ -112,11 +119,11 @@ func TestThatNoNodeAnswersIsLoggedOnce(t *testing.T) {
 	if _, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Hour}); err == nil {
 		t.Fatal("there is no node")
 	}
-	text := logged.String()
+	written, _ := os.ReadFile(logged.Name())
+	text := string(written)
 	if strings.Count(text, "http://127.0.0.1:9:") != 1 {
 		t.Fatal(text)
 	}
-	// Clients of other tests log, too.
 	line, _, _ := strings.Cut(text, ` error="http://127.0.0.1:9:`)
 	said := line[strings.LastIndex(line, "=")+1:]
 	if left, err := time.ParseDuration(said); err != nil || left > firstAnswerWithin {

@@ -94,14 +94,10 @@ func TestALimiterWaitsWithoutAnEnd(t *testing.T) {
 		t.Fatal("it has slots", err)
 	}
 	node.mutex.Lock()
-	node.isRate = true
+	node.useWithin = time.Minute
 	node.slots = 0
 	node.mutex.Unlock()
-	time.AfterFunc(50*time.Millisecond, func() {
-		node.mutex.Lock()
-		defer node.mutex.Unlock()
-		node.slots = 1
-	})
+	time.AfterFunc(50*time.Millisecond, func() { node.setSlots(1) })
 	if err := limiter.Wait(t.Context()); err != nil || len(node.asked("ReleasePermit")) != 1 {
 		t.Fatal(err)
 	}
@@ -124,7 +120,7 @@ func TestARequestWhosePermitCameTooLateKeepsItsTurn(t *testing.T) {
 
 func TestAPermitIsUsableHoweverLongItsRequestHadWaitedBefore(t *testing.T) {
 	node, client := startNode(t)
-	node.isRate = true
+	node.useWithin = 250 * time.Millisecond
 	before := time.Now()
 	permit, _, err := client.decide(t.Context(), &Request{Resource: "hubspot/acme", MaxWait: Forever}, seniority)
 	if err != nil {

@@ -7,6 +7,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 from tollgate.v1 import cluster_pb2, permit_pb2, resource_pb2
 
+from cluster import until_answered
 from conftest import daily, slots
 
 
@@ -106,7 +107,9 @@ def test_the_cluster_shows_three_voters(cluster):
 
 def test_leadership_moves_on_request(cluster):
     target = cluster.followers()[0]
-    answer = cluster.nodes[0].cluster.TransferLeadership(cluster_pb2.TransferLeadershipRequest(to=target.number), timeout=30)
+    transfer = cluster_pb2.TransferLeadershipRequest(to=target.number)
+    # A follower that sees the leader change before it has the answer says that the outcome is unknown.
+    answer = until_answered(lambda: cluster.nodes[0].cluster.TransferLeadership(transfer, timeout=30))
     assert answer.leader_id == target.number
     assert cluster.leader() is target
 

@@ -1,12 +1,12 @@
 """HTTP and JSON on the clients' port, as tools without a client of ours use it."""
 
+import http.client
 import json
 import subprocess
 import sys
 import threading
 import time
 
-import pytest
 import requests
 
 from cluster import PATIENCE_S
@@ -56,8 +56,11 @@ def test_who_hangs_up_leaves_the_queue(cluster, create):
     name = create(slots(1))
     held = post(cluster.leader(), "/v1/permits", resource=name).json()
     for node in cluster.nodes:
-        with pytest.raises(requests.ReadTimeout):
-            requests.post(f"http://{node.client}/v1/permits", json={"resource": name, "max_wait": 60}, timeout=0.5)
+        caller = http.client.HTTPConnection(node.client)
+        body = json.dumps({"resource": name, "max_wait": 10 * PATIENCE_S})
+        caller.request("POST", "/v1/permits", body, {"Content-Type": "application/json"})
+        until(lambda: usage(node, name)["waiting"] == 1)
+        caller.close()
         until(lambda: usage(node, name)["waiting"] == 0)
     post(cluster.leader(), f"/v1/permits/{held['permit_id']}/release")
     assert usage(cluster.leader(), name)["held"] == []

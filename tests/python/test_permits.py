@@ -1,5 +1,7 @@
 """Permits by generated stubs: what the README promises to any language."""
 
+import queue
+import threading
 import time
 import uuid
 
@@ -26,6 +28,16 @@ def reason(error):
 
 def acquire(node, **fields):
     return node.permits.AcquirePermit(acquire_request(**fields), timeout=30)
+
+
+def exhaust(node, name, amount, lasts_s):
+    """The last permit that is granted, and the denial after it. If the machine stalls, the limit has room again meanwhile."""
+    began, permits = time.monotonic(), []
+    while (answer := acquire(node, resource=name)).HasField("granted"):
+        permits.append(answer.granted)
+        assert len(permits) <= amount * (1 + (time.monotonic() - began) // lasts_s)
+    assert len(permits) >= amount
+    return permits[-1], answer.denied
 
 
 def test_any_node_grants_and_names_the_leader(cluster, create):
@@ -58,8 +70,7 @@ def test_granted_again_after_retry_after(cluster, create):
     window = resource_pb2.SlidingWindow(amount=2, period=seconds(1), resolution=10)
     name = create(resource_pb2.Limit(name="second", sliding_window=window))
     node = cluster.nodes[0]
-    assert all(acquire(node, resource=name).HasField("granted") for _ in range(2))
-    denied = acquire(node, resource=name).denied
+    _, denied = exhaust(node, name, amount=2, lasts_s=1)
     assert 0 < denied.retry_after.ToNanoseconds() <= 2_000_000_000
     time.sleep(denied.retry_after.ToNanoseconds() / 1e9 + 0.05)
     assert acquire(node, resource=name).HasField("granted")
@@ -88,8 +99,7 @@ def test_renewed_and_released(cluster, create):
 def test_an_expired_lease_frees_the_slot_and_never_revives(cluster, create):
     name = create(slots(1, lease=0.5, grace=0.1))
     node = cluster.nodes[0]
-    zombie = acquire(node, resource=name).granted
-    denied = acquire(node, resource=name).denied
+    zombie, denied = exhaust(node, name, amount=1, lasts_s=0.5)
     assert 0 < denied.retry_after.ToNanoseconds() <= 600_000_000
     time.sleep(denied.retry_after.ToNanoseconds() / 1e9 + 0.05)
     assert acquire(node, resource=name).HasField("granted")
@@ -134,12 +144,13 @@ def test_stream_correlates_by_id(cluster, create):
         yield permit_pb2.StreamPermitsRequest(
             calls=[permit_pb2.StreamCall(id=i, acquire=acquire_request(resource=name)) for i in (7, 8, 9)]
         )
-        permit_id = granted.pop()
+        permit_id = granted.get(timeout=30)
         yield permit_pb2.StreamPermitsRequest(
             calls=[
                 permit_pb2.StreamCall(id=10, renew=permit_pb2.RenewPermitRequest(permit_id=permit_id)),
             ]
         )
+        renewed.wait(30)
         yield permit_pb2.StreamPermitsRequest(
             calls=[
                 permit_pb2.StreamCall(id=11, release=permit_pb2.ReleasePermitRequest(permit_id=permit_id)),
@@ -147,14 +158,16 @@ def test_stream_correlates_by_id(cluster, create):
             ]
         )
 
-    # The generator above runs on another thread; it waits here for the first permit.
-    granted = WaitingList()
+    # The generator above runs on another thread; it waits for the first permit, and for its renewal.
+    granted, renewed = queue.SimpleQueue(), threading.Event()
     answers = {}
     for message in cluster.followers()[0].permits.StreamPermits(calls(), timeout=30):
         for answer in message.answers:
             answers[answer.id] = answer
             if answer.acquired.HasField("granted"):
-                granted.append(answer.acquired.granted.permit_id)
+                granted.put(answer.acquired.granted.permit_id)
+        if 10 in answers:
+            renewed.set()
         if len(answers) == 6:
             break
     decisions = sorted(answers[i].acquired.WhichOneof("decision") for i in (7, 8, 9))
@@ -162,16 +175,6 @@ def test_stream_correlates_by_id(cluster, create):
     assert answers[10].HasField("renewed")
     assert answers[11].HasField("released")
     assert answers[12].error.reason == "PERMIT_NOT_FOUND"
-
-
-class WaitingList(list):
-    """A list whose `pop` waits for something to pop."""
-
-    def pop(self, *args):
-        deadline = time.monotonic() + 30
-        while not self and time.monotonic() < deadline:
-            time.sleep(0.01)
-        return super().pop(*args)
 
 
 @pytest.mark.parametrize(

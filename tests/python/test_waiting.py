@@ -1,7 +1,6 @@
 """Waiting for a turn, from generated stubs: `max_wait` and nothing else. Nobody polls for a permit here."""
 
 import time
-import uuid
 
 import grpc
 import pytest
@@ -12,6 +11,7 @@ from cluster import PATIENCE_S, Cluster
 from conftest import seconds, slots
 
 HIGH, LOW = permit_pb2.PRIORITY_HIGH, permit_pb2.PRIORITY_LOW
+LEADERLESS_S = 2  # For so long a node without a leader keeps the calls that wait.
 
 
 def request(name, max_wait=PATIENCE_S, **fields):
@@ -139,16 +139,27 @@ def test_those_who_wait_keep_their_turn_when_the_leader_is_killed():
         leader.resources.CreateResource(resource_pb2.CreateResourceRequest(resource=resource), timeout=30)
         held = hold(leader, name)
         followers = cluster.followers()
-        calls = []
+        calls, asked = [], []
         for count, node in enumerate(followers, 1):
-            calls.append(park(node, name, request_id=str(uuid.uuid4())))
+            asked.append(time.monotonic())
+            calls.append(park(node, name, request_id=f"turn-{node.number}"))
             until_waiting(leader, name, count)
             # Places at the next leader go by how long each has waited, as far as messages take equally long.
             time.sleep(1)
 
+        def both_wait():
+            for index, node in enumerate(followers):
+                if calls[index].done():
+                    # The election took too long, and the caller does what the API says.
+                    assert calls[index].code() == grpc.StatusCode.UNAVAILABLE and time.monotonic() - killed > LEADERLESS_S
+                    waited = seconds(time.monotonic() - asked[index])
+                    calls[index] = park(node, name, request_id=f"turn-{node.number}", attempt=2, waited_for=waited)
+            return waiting(survivor, name) == 2
+
+        killed = time.monotonic()
         leader.kill()
         survivor = cluster.leader()
-        until_waiting(survivor, name, 2)
+        eventually("both wait at the new leader", both_wait)
         release(survivor, held)
         for index, call in enumerate(calls):
             permit = granted(call)

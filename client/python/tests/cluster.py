@@ -56,8 +56,9 @@ class Cluster:
 
     def kill_leader(self):
         """As `kill -9` does. Returns which it was."""
-        status = self.client.request("ClusterService/GetCluster", idempotent=True)
-        leader = int(status["leaderId"]) - 1
+        # A node that has just started may know of no leader.
+        known = self.wait_for(lambda: self.client.request("ClusterService/GetCluster", idempotent=True).get("leaderId"))
+        leader = int(known) - 1
         self.processes[leader].send_signal(signal.SIGKILL)
         self.processes[leader].wait()
         return leader
@@ -83,6 +84,7 @@ class Cluster:
 
     def wait_for(self, condition):
         end = time.monotonic() + PATIENCE
-        while not condition():
+        while not (value := condition()):
             assert time.monotonic() < end, "it never came"
             time.sleep(0.02)
+        return value

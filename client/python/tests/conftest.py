@@ -1,11 +1,12 @@
 import os
-import time
 
 import pytest
 from cluster import Cluster
 from fake import Fake
 
 import tollgate_client as tollgate
+from tollgate_client.engine import grant
+from tollgate_client.engine.tries import Tries
 
 
 @pytest.fixture(params=["stream", "single-requests"])
@@ -27,10 +28,22 @@ def client(node):
         if node.streams:
             # The first one makes do without a stream.
             client.permit("warm-up").release()
-            node.wait_for(lambda: node.streams_opened)
-            time.sleep(0.02)
+            node.wait_for(lambda: node.released and client._cluster._streams._current)
             node.forget()
         yield client
+
+
+@pytest.fixture
+def quick_renewals(monkeypatch):
+    """Leases are renewed often, without being so short that a busy machine loses them."""
+    monkeypatch.setattr(grant, "RENEW_AFTER", 0.001)
+
+
+@pytest.fixture
+def three_tries(monkeypatch):
+    """The deadline of a call passes during its third try, however long the tries take."""
+    failed = Tries.failed
+    monkeypatch.setattr(Tries, "failed", lambda it, fault, now, end: failed(it, fault, now if it.number < 3 else end, end))
 
 
 @pytest.fixture(scope="session")

@@ -1,5 +1,6 @@
 """A node of Tollgate that does as it is told: grants, denies, loses answers, hangs."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -29,11 +30,10 @@ class Fake:
     def __init__(self, answer=None, certificate=None):
         self.calls = []
         self.messages = []
-        self.streams_opened = 0
         self.headers = []
         self.slots = 0
-        self.use_within = "5s"
-        self.lease = "5s"
+        self.use_within = "60s"
+        self.lease = "60s"
         self._held = set()
         self.granted = 0
         self.highest = 0
@@ -96,13 +96,13 @@ class Fake:
     @property
     def held(self):
         """The permits that have not ended."""
-        settle()
+        self._settle()
         return self._held
 
     @property
     def released(self):
         """The releases, in their order."""
-        settle()
+        self._settle()
         return self._released
 
     def forget(self):
@@ -112,21 +112,26 @@ class Fake:
 
     def of(self, method):
         if method != "AcquirePermit":
-            settle()
+            self._settle()
         return [message for name, message in self.calls if name == method]
 
-    def wait_for(self, condition, patience=5):
-        end = time.monotonic() + patience
+    def wait_for(self, condition):
+        end = time.monotonic() + 60
         while not condition():
             assert time.monotonic() < end, f"it never came; calls: {self.calls}"
             time.sleep(0.005)
 
+    def _settle(self):
+        """Clients give permits back in the background."""
+        for cluster in list(exit._clusters):
+            if cluster.pid == os.getpid() and f"http://{self.address}" in cluster.config.nodes:
+                thread.wait(_returned(cluster.background))
 
-def settle():
-    """Clients give permits back in the background."""
-    for cluster in list(exit._clusters):
-        if cluster.pid == os.getpid():
-            thread.wait(cluster.background.returned())
+
+async def _returned(background):
+    """Without the limit of a second that clients have."""
+    if returns := [task for tasks in background._returns.values() for task in tasks]:
+        await asyncio.wait(returns, timeout=60)
 
 
 class _Server(ThreadingHTTPServer):

@@ -43,7 +43,6 @@ class StreamServer:
     def _happened(self, event):
         if isinstance(event, h2.events.RequestReceived):
             self._headers = {name.decode(): value.decode() for name, value in event.headers}
-            self._fake.streams_opened += 1
             with self._lock:
                 self._http.send_headers(event.stream_id, [(":status", "200"), ("content-type", "application/connect+json")])
                 self._flush()

@@ -124,7 +124,8 @@ def test_existing_code_on_httpx(node, client):
     with httpx.Client(transport=tollgate.Transport(client, "hubspot/acme", transport=vendor)) as http:
         assert http.get("http://vendor/").text == "hello"
         assert http.get("http://vendor/refused").json() == {"error": "LIMIT"}
-    assert node.released[1]["feedback"]["body"] == "eyJlcnJvciI6ICJMSU1JVCJ9"
+    bodies = {released["feedback"]["status"]: released["feedback"].get("body") for released in node.released}
+    assert bodies[403] == "eyJlcnJvciI6ICJMSU1JVCJ9"
     node.wait_for(lambda: not node.held)
 
 
@@ -195,8 +196,10 @@ def test_who_gives_up_leaves_nothing_taken():
         return
 
     async def give_up(client):
+        asking = asyncio.ensure_future(client.acquire("a", max_wait=60))
+        await asyncio.to_thread(node.wait_for, lambda: node.calls)
         with pytest.raises(asyncio.TimeoutError):
-            await asyncio.wait_for(client.acquire("a", max_wait=60), 0.1)
+            await asyncio.wait_for(asking, 0)
         slow.set()
         await client.close()
 
@@ -207,11 +210,12 @@ def test_who_gives_up_leaves_nothing_taken():
         assert node.released[0]["outcome"] == "OUTCOME_NOT_SENT"
 
 
-def test_a_call_is_stopped_when_its_lease_is_lost_or_it_takes_too_long(node):
-    node.slots, node.lease = 1, "0.500s"
-    stopped = []
+def test_a_call_is_stopped_when_its_lease_is_lost_or_it_takes_too_long(node, quick_renewals):
+    node.slots = 1
+    begun, stopped = [], []
 
-    async def hang(_):
+    async def hang(permit):
+        begun.append(permit.id)
         try:
             await asyncio.sleep(60)
         finally:
@@ -220,15 +224,14 @@ def test_a_call_is_stopped_when_its_lease_is_lost_or_it_takes_too_long(node):
     async def main():
         client = tollgate.AsyncClient(node.address)
         call = asyncio.create_task(client.call("a", hang))
-        await asyncio.to_thread(node.wait_for, lambda: node.held)
+        await asyncio.to_thread(node.wait_for, lambda: begun)
         node.held.clear()
         with pytest.raises(tollgate.LeaseLost):
             await call
         with pytest.raises(asyncio.TimeoutError):
             await client.call("a", hang, timeout=0.05)
         call = asyncio.create_task(client.call("a", hang))
-        await asyncio.to_thread(node.wait_for, lambda: len(node.of("AcquirePermit")) == 3)
-        await asyncio.sleep(0.05)
+        await asyncio.to_thread(node.wait_for, lambda: len(begun) == 3)
         call.cancel()
         with pytest.raises(asyncio.CancelledError):
             await call
@@ -237,5 +240,6 @@ def test_a_call_is_stopped_when_its_lease_is_lost_or_it_takes_too_long(node):
     asyncio.run(main())
     assert len(stopped) == 3
     # The vendor may still be at work on all of them.
-    assert [told["outcome"] for told in node.of("ReportFeedback")] == ["OUTCOME_UNKNOWN", "OUTCOME_TIMEOUT", "OUTCOME_UNKNOWN"]
+    reports = sorted(node.of("ReportFeedback"), key=lambda told: begun.index(told["permitId"]))
+    assert [told["outcome"] for told in reports] == ["OUTCOME_UNKNOWN", "OUTCOME_TIMEOUT", "OUTCOME_UNKNOWN"]
     assert not node.released

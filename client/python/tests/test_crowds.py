@@ -17,7 +17,7 @@ pytestmark = pytest.mark.parametrize("way", ["stream"], indirect=True)
 
 def test_requests_that_travel_together_keep_their_order(node, client, monkeypatch):
     """A node orders them by what they have waited. Here each takes longer to prepare than the next one is younger."""
-    node.wait_for(lambda: client.permit("a").release() or node.messages, 60)
+    node.wait_for(lambda: client.permit("a").release() or node.messages)
     node.forget()
     pick = cluster.Cluster._pick
     monkeypatch.setattr(cluster.Cluster, "_pick", lambda self: time.sleep(0.01) or pick(self))
@@ -43,7 +43,7 @@ def test_a_burst_is_not_granted_while_its_event_loop_cannot_use_it(node):
             calls = asyncio.gather(*(call() for _ in range(600)))
             await asyncio.sleep(0)
             # The event loop is busy until all that was asked for is granted.
-            node.wait_for(lambda: node.calls and not client._cluster.background.waiting, 60)
+            node.wait_for(lambda: node.calls and not client._cluster.background.waiting)
             granted = len(node.of("AcquirePermit"))
             await calls
             assert granted <= 100

@@ -11,7 +11,7 @@ import pytest
 from fake import Fake
 
 import tollgate_client as tollgate
-from tollgate_client import seldom
+from tollgate_client import clock, seldom
 
 
 def test_close_gives_back_what_is_held_and_ends_requests_that_wait(way):
@@ -36,9 +36,9 @@ def test_close_gives_back_what_is_held_and_ends_requests_that_wait(way):
 
         thread = threading.Thread(target=wait)
         thread.start()
-        assert waiting.wait(10)
+        assert waiting.wait(60)
         client.close()
-        thread.join(10)
+        thread.join(60)
         assert ended
         assert not node.held
         # It can be used again.
@@ -54,17 +54,20 @@ def test_close_frees_the_slots_of_blocks_that_go_on(node, client):
 
 
 def test_a_program_that_ends_leaves_the_queue_before_it_gives_slots_back(node):
-    node.slots = 1
+    node.slots, node._answer = 1, lambda _, message: Fake.HANG if "maxWait" in message else None
     program = f"""
-import threading, time, tollgate_client as tollgate
+import sys, threading, tollgate_client as tollgate
 client = tollgate.Client("{node.address}")
 kept = [client.permit("a") for _ in range(2)]
 for _ in range(3):
     threading.Thread(target=lambda: client.permit("a", max_wait=60), daemon=True).start()
+sys.stdin.read()
 """
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        node.wait_for(lambda: len(node.of("AcquirePermit")) >= 5)
+        _, logged = process.communicate()
     assert not node.held
-    assert "Traceback" not in ended.stderr
+    assert "Traceback" not in logged
 
 
 def work(address, has_released):
@@ -90,8 +93,8 @@ def test_a_forked_worker_leaves_nothing_behind(node, client, has_released):
     assert [report["dead_letters"] for report in node.of("ReportWork")] == [1]
 
 
-def test_a_lost_lease_cancels_an_async_block(node):
-    node.slots, node.lease = 1, "0.500s"
+def test_a_lost_lease_cancels_an_async_block(node, quick_renewals):
+    node.slots = 1
 
     async def run():
         async with tollgate.AsyncClient(node.address) as client:
@@ -115,15 +118,16 @@ def test_what_a_busy_event_loop_takes_too_late_goes_back(caplog, monkeypatch):
     def answer(method, message):
         if method != "AcquirePermit":
             return None
-        within = "0.100s" if len(node.of(method)) == 1 else "60s"
+        within = "5s" if len(node.of(method)) == 1 else "60s"
         return {"granted": {"permitId": message["requestId"], "resource": "a", "useWithin": within}}
 
     async def run():
         async with tollgate.AsyncClient(node.address) as client:
             asking = asyncio.ensure_future(client.acquire("a", max_wait=60))
             await asyncio.sleep(0)
-            node.wait_for(lambda: node.calls)
-            threading.Event().wait(0.5)
+            # The event loop is busy until the permit is there, and for 6 s more.
+            node.wait_for(lambda: node.calls and not client._cluster.background.waiting)
+            monkeypatch.setattr(clock, "now", lambda now=clock.now: now() + 6)
             permit = await asking
             assert permit.use_within > 10
             return permit.id
@@ -132,7 +136,7 @@ def test_what_a_busy_event_loop_takes_too_late_goes_back(caplog, monkeypatch):
         id = asyncio.run(run())
         late, other = node.of("AcquirePermit")
         assert other["requestId"] == id != late["requestId"]
-        assert float(other["waitedFor"].rstrip("s")) > 0.4, "it keeps its turn"
+        assert float(other["waitedFor"].rstrip("s")) > 6, "it keeps its turn"
         assert node.released[0] == {"permitId": late["requestId"], "outcome": "OUTCOME_NOT_SENT"}
     assert "event loop was busy" in caplog.text
 
@@ -143,7 +147,7 @@ def test_close_does_not_ask_again_about_requests_that_it_cancelled_on_a_stream()
         while not node.messages:
             await (await client.permit("warm-up")).release()
         waiting = [asyncio.ensure_future(client.permit("a", max_wait=60)) for _ in range(50)]
-        await asyncio.to_thread(node.wait_for, lambda: len(asked(node)) >= 50, 60)
+        await asyncio.to_thread(node.wait_for, lambda: len(asked(node)) >= 50)
         await client.close()
         await asyncio.gather(*waiting, return_exceptions=True)
         # This one waits for what the first has left to the background.

@@ -13,7 +13,7 @@ import tollgate_client as tollgate
 
 
 @pytest.fixture(params=["vendor", "cluster"])
-def example(request, monkeypatch):
+def example(request, monkeypatch, three_tries):
     def put(*_, **__):
         raise httpx.ConnectError("refused")
 
@@ -25,7 +25,7 @@ def example(request, monkeypatch):
     monkeypatch.syspath_prepend(pathlib.Path(__file__).parent.parent / "examples")
     monkeypatch.setattr(httpx, "put", put)
     told = Error("NO_LEADER") if request.param == "cluster" else None
-    with Fake(lambda *_: told) as node, tollgate.Client(node.address, deadline=1) as client:
+    with Fake(lambda *_: told) as node, tollgate.Client(node.address) as client:
         yield load
 
 

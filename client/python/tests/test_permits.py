@@ -85,20 +85,19 @@ def test_a_field_that_a_node_refuses_on_a_stream_is_named_once():
          tollgate.InvalidRequest, 1),
         (Error("RESOURCE_NOT_FOUND", "not_found", 404), tollgate.NotFound, 1),
         (Error("REQUEST_ID_REUSED", "already_exists", 409), tollgate.Conflict, 1),
-        (Error("NO_LEADER"), tollgate.Unavailable, None),
-        (Error("OVERLOADED", "resource_exhausted", 429, RetryInfo={"retryDelay": "0.1s"}), tollgate.Unavailable, None),
-        (Error("OUTCOME_UNKNOWN"), tollgate.OutcomeUnknown, None),
-        (Error(""), tollgate.OutcomeUnknown, None),
+        (Error("NO_LEADER"), tollgate.Unavailable, 3),
+        (Error("OVERLOADED", "resource_exhausted", 429, RetryInfo={"retryDelay": "0.1s"}), tollgate.Unavailable, 3),
+        (Error("OUTCOME_UNKNOWN"), tollgate.OutcomeUnknown, 3),
+        (Error(""), tollgate.OutcomeUnknown, 3),
         (Error("UNAUTHENTICATED", "unauthenticated", 401), tollgate.TollgateError, 1),
     ],
 )  # fmt: skip
-def test_errors_by_what_to_do_next(told, kind, tries):
-    with Fake(lambda *_: told) as node, tollgate.Client(node.address, deadline=1) as client:
+def test_errors_by_what_to_do_next(three_tries, told, kind, tries):
+    with Fake(lambda *_: told) as node, tollgate.Client(node.address) as client:
         with pytest.raises(tollgate.TollgateError) as caught:
             client.permit("a", request_id="mine")
         assert type(caught.value) is kind
-        asked = len(node.of("AcquirePermit"))
-        assert asked == tries if tries else asked > 1
+        assert len(node.of("AcquirePermit")) == tries
 
 
 def test_bad_input_is_refused_before_anything_is_sent(node, client):
@@ -126,12 +125,12 @@ def test_bad_input_is_refused_before_anything_is_sent(node, client):
 
 
 def test_a_lease_is_renewed_while_the_program_is_busy(node, client):
-    node.slots, node.lease = 1, "1.500s"
+    node.slots, node.lease = 1, "3s"
     with client.permit("a") as permit:
-        end = time.monotonic() + 2
-        while time.monotonic() < end:
-            pass
-        permit.check()
+        for _ in range(2):
+            held_until = permit._grant.held_until
+            while permit._grant.held_until == held_until:
+                permit.check()
     assert len(node.of("RenewPermit")) >= 2
 
 
@@ -146,8 +145,8 @@ def test_a_wait_without_end_goes_on_after_denials():
         assert [asked["maxWait"] for asked in node.of("AcquirePermit")] == ["3600.000000s"] * 2
 
 
-def test_who_loses_a_lease_is_told(node, client):
-    node.slots, node.lease = 1, "0.500s"
+def test_who_loses_a_lease_is_told(node, client, quick_renewals):
+    node.slots = 1
     told = []
     with client.permit("a") as permit:
         permit.on_lost(lambda: told.append(True))
@@ -219,11 +218,10 @@ def test_a_permit_that_came_too_late_is_exchanged():
             return {"granted": {"permitId": message["requestId"], "useWithin": "0s"}}
         return None
 
-    with Fake(answer) as node, tollgate.Client(node.address) as client:
-        with client.permit("a") as permit:
-            assert permit.id not in late
-        not_sent = [release["permitId"] for release in node.released if release["outcome"] == "OUTCOME_NOT_SENT"]
-        assert not_sent == late
+    with Fake(answer) as node, tollgate.Client(node.address) as client, client.permit("a") as permit:
+        assert permit.id not in late
+    not_sent = [release["permitId"] for release in node.released if release["outcome"] == "OUTCOME_NOT_SENT"]
+    assert sorted(not_sent) == sorted(late)
 
 
 def test_what_comes_too_late_is_asked_for_while_the_request_may_wait(monkeypatch):
@@ -240,26 +238,30 @@ def test_what_comes_too_late_is_asked_for_while_the_request_may_wait(monkeypatch
             client.permit("always/late")
 
 
-def test_that_no_node_answers_is_logged_once(monkeypatch, caplog):
+def warnings_of(caplog, cause):
+    """Clients of earlier tests log, too."""
+    return [record.message for record in caplog.records if record.levelname == "WARNING" and cause in record.message]
+
+
+def test_that_no_node_answers_is_logged_once(monkeypatch, caplog, three_tries):
     monkeypatch.setattr(silence, "WARN_AFTER", 0)
     with tollgate.Client("127.0.0.1:9") as client:
         for _ in range(2):
             with pytest.raises(tollgate.Unavailable):
-                client.permit("a", deadline=0.5)
-    assert [record.levelname for record in caplog.records] == ["WARNING"]
-    assert "no node of the cluster can answer" in caplog.text
+                client.permit("a")
+    (warning,) = warnings_of(caplog, "127.0.0.1:9")
+    assert "no node of the cluster can answer" in warning
 
 
-def test_that_no_node_has_a_leader_is_logged(monkeypatch, caplog):
+def test_that_no_node_has_a_leader_is_logged(monkeypatch, caplog, three_tries):
     monkeypatch.setattr(silence, "WARN_AFTER", 0)
     with (
         Fake(lambda *_: Error("NO_LEADER", message="no quorum")) as node,
         tollgate.Client(node.address) as client,
         pytest.raises(tollgate.Unavailable),
     ):
-        client.permit("a", deadline=0.5)
-    assert [record.levelname for record in caplog.records] == ["WARNING"]
-    assert "no quorum" in caplog.text
+        client.permit("a")
+    assert len(warnings_of(caplog, "no quorum")) == 1
 
 
 def test_a_node_that_is_down_costs_little(node):
@@ -280,8 +282,8 @@ def test_a_vendor_that_does_not_answer_keeps_its_slot(node, client):
     assert node.released[0]["outcome"] == "OUTCOME_TIMEOUT"
 
 
-def test_a_forked_child_has_a_life_of_its_own(node, client):
-    node.slots, node.lease = 1, "0.500s"
+def test_a_forked_child_has_a_life_of_its_own(node, client, quick_renewals):
+    node.slots = 1
     with client.permit("a") as permit:
         child = os.fork()
         if child == 0:
@@ -295,7 +297,8 @@ def test_a_forked_child_has_a_life_of_its_own(node, client):
             finally:
                 os._exit(status)
         assert os.waitpid(child, 0)[1] == 0
-        time.sleep(0.5)
+        renewals = len(node.of("RenewPermit"))
+        node.wait_for(lambda: len(node.of("RenewPermit")) > renewals + 1)
         permit.check()
         assert node.held == {permit.id}
     assert [message["resource"] for message in node.of("AcquirePermit")] == ["a", "b"]
@@ -330,11 +333,15 @@ def test_a_node_that_hangs_is_left_while_a_request_waits(node, monkeypatch):
 
 def test_a_request_may_wait_longer_than_a_try(node, monkeypatch):
     monkeypatch.setattr(engine, "PROBE_EVERY", 0.1)
-    with Fake(lambda method, _: time.sleep(1) if method == "AcquirePermit" else None) as slow:
+
+    def answer(method, _):
+        if method == "AcquirePermit":
+            slow.wait_for(lambda: len(slow.of("GetCluster")) > 1)
+
+    with Fake(answer) as slow:
         with tollgate.Client(slow.address) as client:
             client.permit("a", max_wait=60).release()
         assert len(slow.of("AcquirePermit")) == 1
-        assert len(slow.of("GetCluster")) > 1
 
 
 def test_the_leader_is_followed_until_it_fails():
@@ -369,7 +376,7 @@ def test_nodes_with_certificates_and_tokens(way, tmp_path, monkeypatch):
     with Fake(certificate=certificate) as node:
         monkeypatch.setattr(engine, "CONNECT_TIMEOUT", 30)
         with pytest.raises(tollgate.Unavailable, match="certificate verify failed"):
-            tollgate.Client(f"https://{node.address}", deadline=2).permit("a")
+            tollgate.Client(f"https://{node.address}").permit("a")
         monkeypatch.setenv("TOLLGATE_CA", str(tmp_path / "ca.pem"))
         monkeypatch.setenv("TOLLGATE_NODES", f"https://{node.address}")
         monkeypatch.setenv("TOLLGATE_TOKEN_FILE", str(token))

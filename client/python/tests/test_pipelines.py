@@ -1,4 +1,5 @@
 import asyncio
+import itertools
 import threading
 import time
 
@@ -19,6 +20,7 @@ def test_a_pipeline_drains_a_stream(node, client):
         with lock:
             running.add(task)
             highest.append(len(running))
+        node.wait_for(lambda: max(highest) > 1)
         time.sleep(0.002)
         with lock:
             running.discard(task)
@@ -62,20 +64,23 @@ def test_the_urgent_begin_first(node, client):
         all_taken.wait()
         begun.append(task)
 
+    def tasks():
+        yield from range(100)
+        all_taken.set()
+
     def options_for(task):
-        if task == 99:
-            all_taken.set()
         return {"priority": "high" if task >= 90 else "low"}
 
-    tollgate.Pipeline(client, "a", put, concurrency=1, options_for=options_for).run(range(100))
+    tollgate.Pipeline(client, "a", put, concurrency=1, options_for=options_for).run(tasks())
     assert sorted(begun[1:11]) == list(range(90, 100))
 
 
 def test_a_pipeline_that_is_stopped_hands_back_what_it_had_not_done():
     denied = {"denied": {"reason": "DENIAL_REASON_PAUSED", "retryAfter": "60s"}}
+    numbers = itertools.count(1)
 
     def answer(method, message):
-        return denied if method == "AcquirePermit" and len(node.of(method)) > 5 else None
+        return denied if method == "AcquirePermit" and next(numbers) > 5 else None
 
     with Fake(answer) as node, tollgate.Client(node.address) as client:
         letters = []

@@ -40,16 +40,16 @@ def test_what_cannot_be_reported_costs_no_result_and_no_slot(node, client, tell)
 
 @pytest.mark.parametrize("wrong", [("429",), (None,), (200, None)], ids=str)
 def test_a_wrong_answer_is_named_and_keeps_no_slot(node, client, wrong):
-    node.slots, node.lease = 1, "60s"
+    node.slots = 1
     permit = client.permit("a")
     with pytest.raises(tollgate.InvalidRequest, match=r"status|headers"), permit:
         permit.answered(tollgate.Answer(*wrong))
     node.wait_for(lambda: not node.held)
 
 
-def test_a_callback_for_a_lost_lease_may_fail_or_use_the_client(node, client, monkeypatch):
+def test_a_callback_for_a_lost_lease_may_fail_or_use_the_client(node, client, monkeypatch, quick_renewals):
     monkeypatch.setattr(threading, "excepthook", lambda _: None)
-    node.slots, node.lease = 1, "0.900s"
+    node.slots = 1
     permit, threads = client.permit("a"), []
     permit.on_lost(lambda: 1 // 0)
     permit.on_lost(lambda: threads.append(threading.current_thread().name))
@@ -85,7 +85,7 @@ def in_a_fork(job):
 
 
 def test_a_forked_worker_frees_the_slot_of_a_body_through_a_failover(node, client):
-    node.slots, node.lease = 1, "60s"
+    node.slots = 1
     failed_at = []
 
     def answer(method, _):

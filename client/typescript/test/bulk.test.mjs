@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { after, before, beforeEach, test } from "node:test";
 import { Client } from "tollgate-client";
-import { collectGarbage, FakeCluster } from "./fake.mjs";
+import { collectGarbage, FakeCluster, until } from "./fake.mjs";
 
 let cluster;
 let client;
@@ -67,6 +67,7 @@ test("a pipeline does each task, urgent ones first, and hands over what fails fo
   const progress = await client.pipeline("hubspot/acme", Array(100).keys(), options, async (_, task) => {
     highest = Math.max(highest, ++running);
     seen.push(task);
+    await until(() => highest >= 4);
     await pause(1);
     running--;
     if (task === 7) throw new Error("a bug");
@@ -114,6 +115,7 @@ test("the cluster is told what failed for good, and what became of records", asy
 test("a pipeline that is stopped hands back what it had not done", async () => {
   const stop = new AbortController();
   const handedBack = [];
+  let calls = 0;
   async function* endless() {
     for (let task = 0; ; task++) yield task;
   }
@@ -123,12 +125,12 @@ test("a pipeline that is stopped hands back what it had not done", async () => {
     until: stop.signal,
     deadLetters: (letter) => handedBack.push(letter),
   };
-  const progress = await client.pipeline("hubspot/acme", endless(), options, async (_, task) => {
-    if (task === 20) stop.abort();
+  const progress = await client.pipeline("hubspot/acme", endless(), options, async () => {
+    if (++calls === 20) stop.abort();
     await pause(1);
   });
   assert.equal(progress.done + progress.handedBack, progress.taken);
-  assert(progress.done >= 20 && progress.handedBack >= 9 && handedBack.length === progress.handedBack);
+  assert(progress.done === calls && progress.handedBack >= 9 && handedBack.length === progress.handedBack);
   assert(handedBack.every(({ error }) => error === undefined));
 });
 

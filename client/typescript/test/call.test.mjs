@@ -92,18 +92,21 @@ test("errors of a call are its own, and free its slot", async () => {
 });
 
 test("a slot is held until the body has ended", async () => {
+  let finish;
   const streaming = await vendor((response) => {
     response.write("one,");
-    setTimeout(() => response.end("two"), 200);
+    finish = () => response.end("two");
   });
   const response = await client.call("hubspot/acme", quick, (permit) =>
     fetch(streaming.url, { signal: permit.signal }),
   );
   assert.equal(cluster.held.size, 1);
+  finish();
   assert.equal(await response.text(), "one,two");
   await until(() => cluster.held.size === 0);
   // Nobody reads this one.
   await client.call("hubspot/acme", quick, () => fetch(streaming.url));
+  finish();
   await until(() => cluster.held.size === 0);
 });
 
@@ -129,7 +132,7 @@ test("a call that is not answered keeps its slot, and the fleet hears of it", as
 });
 
 test("a call whose slot is lost is stopped", async () => {
-  cluster.lease = 300;
+  cluster.lease = 1_500;
   const hanging = await vendor(() => {});
   const call = client.call("hubspot/acme", quick, (permit) => fetch(hanging.url, { signal: permit.signal }));
   await until(() => hanging.seen.length === 1);

@@ -4,6 +4,7 @@ import { createServer as createHttp2Server } from "node:http2";
 import { connect, createServer as createTcpServer } from "node:net";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
+import { Tries } from "../dist/esm/cluster/tries.js";
 
 const seconds = (milliseconds) => `${(milliseconds / 1_000).toFixed(3)}s`;
 const milliseconds = (duration) => Number.parseFloat(duration ?? "0") * 1_000;
@@ -352,6 +353,15 @@ export const says =
     response.writeHead(status, headers);
     response.end(body);
   };
+
+/** Has calls give up after a failed try, and not by a short deadline: a busy machine would miss that in the middle of a try. */
+export function giveUpWhen(t, isLast = (tries) => tries >= 3) {
+  const { pauseAfter } = Tries.prototype;
+  t.mock.method(Tries.prototype, "pauseAfter", function (...failure) {
+    const pause = pauseAfter.apply(this, failure);
+    return pause === undefined || isLast(this.count) ? undefined : Math.min(pause, 100);
+  });
+}
 
 /** Waits until something holds. */
 export async function until(holds, what, patience = 30_000) {

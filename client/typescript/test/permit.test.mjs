@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, beforeEach, test } from "node:test";
 import { Client, Denied, TollgateError } from "tollgate-client";
-import { FakeCluster, until } from "./fake.mjs";
+import { FakeCluster, giveUpWhen, until } from "./fake.mjs";
 
 let cluster;
 let client;
@@ -99,11 +99,12 @@ test("an answer that was lost is asked for again with the same id", async () => 
   assert.equal(cluster.held.size, 0);
 });
 
-test("a node that is gone costs no call", async () => {
+test("a node that is gone costs no call", async (t) => {
   await cluster.kill(0);
   cluster.leader = 1;
   for (let call = 0; call < 5; call++) await (await client.permit("hubspot/acme")).release();
-  const lone = new Client({ nodes: [cluster.nodes[0]], deadline: 300 });
+  giveUpWhen(t);
+  const lone = new Client({ nodes: [cluster.nodes[0]] });
   const error = await lone.permit("hubspot/acme").catch((error) => error);
   assert.deepEqual([error.reason, error.isTemporary], ["UNREACHABLE", true]);
 });
@@ -170,7 +171,9 @@ test("a permit that came too late goes back, and another one is asked for", asyn
 test("that no node answers is said once", async (t) => {
   const warn = t.mock.method(console, "warn", () => undefined);
   await cluster.stop();
-  const nobody = new Client({ nodes: cluster.nodes, deadline: 5_000 });
+  let triesSinceWarning = 0;
+  giveUpWhen(t, () => warn.mock.callCount() > 0 && ++triesSinceWarning > 3);
+  const nobody = new Client({ nodes: cluster.nodes });
   await assert.rejects(nobody.permit("hubspot/acme"), { reason: "UNREACHABLE" });
   assert.equal(warn.mock.callCount(), 1);
   assert.match(
@@ -180,7 +183,7 @@ test("that no node answers is said once", async (t) => {
 });
 
 test("where nobody speaks TLS nothing was sent", async () => {
-  const secured = new Client({ nodes: cluster.nodes.map((node) => `https://${node}`), deadline: 500 });
+  const secured = new Client({ nodes: cluster.nodes.map((node) => `https://${node}`) });
   await assert.rejects(secured.permit("hubspot/acme"), { reason: "UNREACHABLE", message: /ERR_SSL_/ });
 });
 

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { createServer as createTlsServer } from "node:tls";
 import { Client } from "tollgate-client";
-import { FakeCluster } from "./fake.mjs";
+import { FakeCluster, giveUpWhen } from "./fake.mjs";
 
 const listen = (server) =>
   new Promise((resolve) => server.listen(0, "127.0.0.1", () => resolve(server.address().port)));
@@ -65,7 +65,8 @@ async function useCluster(t, port, environment) {
 
   process.env.NO_PROXY = "*";
   const before = proxy.asked.length;
-  await assert.rejects(new Client({ nodes: node, deadline: 300 }).permit("hubspot/acme"), { reason: "UNREACHABLE" });
+  giveUpWhen(t);
+  await assert.rejects(new Client({ nodes: node }).permit("hubspot/acme"), { reason: "UNREACHABLE" });
   assert.equal(proxy.asked.length, before, "NO_PROXY excepts the node");
   return { ...proxy, node };
 }

@@ -25,14 +25,26 @@ async function vendor(...answers) {
 const isFree = () => cluster.held.size === 0;
 const pause = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-/** Ends when it is told to. */
+/** Ends a response when it is told to, also if the request is still on its way. */
 async function openVendor() {
-  const finish = [];
+  const open = [];
   const { url } = await vendor((response) => {
     response.write("one,");
-    finish.push(() => response.end("two"));
+    open.push(response);
   });
-  return { url, finish: () => finish.splice(0).forEach((each) => void each()) };
+  const finish = async () => {
+    await until(() => open.length > 0, "the vendor is called");
+    open.shift().end("two");
+  };
+  return { url, finish };
+}
+
+/** Whether no renewal comes in the time of two, after a garbage collection. */
+async function isLeftToLease() {
+  await collectGarbage();
+  const renewals = cluster.count("RenewPermit");
+  await pause((cluster.lease * 2) / 3);
+  return cluster.count("RenewPermit") === renewals;
 }
 
 test("a body holds the slot when its response was forgotten", async () => {
@@ -41,21 +53,17 @@ test("a body holds the slot when its response was forgotten", async () => {
   const body = Readable.fromWeb((await limited(url)).body);
   for (let round = 0; round < 3; round++) await collectGarbage();
   assert.equal(cluster.held.size, 1);
-  finish();
+  await finish();
   assert.equal(Buffer.concat(await body.toArray()).toString(), "one,two");
   await until(isFree);
 });
 
 test("a body that nobody can read any more keeps the slot until its lease ends", async () => {
-  cluster.lease = 1_000;
+  cluster.lease = 1_500;
   const large = await vendor((response) => response.write("x".repeat(4 << 20)));
   await client.fetch("hubspot/acme")(large.url);
-  await pause(500);
-  await collectGarbage();
-  const renewals = cluster.count("RenewPermit");
-  await pause(700);
+  await until(isLeftToLease);
   assert.equal(cluster.count("ReleasePermit"), 0, "the vendor may still be at work on it");
-  assert(cluster.count("RenewPermit") <= renewals + 1);
 });
 
 test("the streams of other libraries hold it as well", async () => {
@@ -77,7 +85,7 @@ test("the streams of other libraries hold it as well", async () => {
   for (const [name, work] of Object.entries(works)) {
     const value = await client.call("hubspot/acme", work);
     assert.equal(cluster.held.size, 1, `${name}: it is held`);
-    setTimeout(finish, 50);
+    void finish();
     let text = "";
     for await (const piece of value.data ?? value.body ?? value) text += Buffer.from(piece);
     assert.equal(text, "one,two", name);
@@ -162,7 +170,7 @@ test("one permit is for one call", async (t) => {
 });
 
 test("a permit that was forgotten is renewed no more, unless its signal is in use", async () => {
-  cluster.lease = 300;
+  cluster.lease = 1_500;
   let { signal } = await client.permit("hubspot/acme");
   await collectGarbage();
   await until(() => cluster.count("RenewPermit") >= 2, "it is renewed");
@@ -171,16 +179,13 @@ test("a permit that was forgotten is renewed no more, unless its signal is in us
 
   signal = undefined;
   await client.permit("hubspot/acme");
-  await collectGarbage();
-  const renewals = cluster.count("RenewPermit");
-  await pause(400);
-  assert(cluster.count("RenewPermit") <= renewals + 1);
+  await until(isLeftToLease);
 });
 
 test("a close gives back what is held, and lets calls end", async () => {
   cluster.slots = 3;
   const { url, finish } = await openVendor();
-  const call = client.fetch("hubspot/acme")(url);
+  const response = await client.fetch("hubspot/acme")(url);
   await client.permit("hubspot/acme");
   await client.permit("hubspot/acme");
   const told = client.permit("hubspot/acme", { maxWait: 60_000 }).catch(({ reason }) => reason);
@@ -191,10 +196,10 @@ test("a close gives back what is held, and lets calls end", async () => {
   });
   await until(() => cluster.held.size === 1, "what no call uses is free at once");
   assert(!isClosed);
-  finish();
+  await finish();
   await closed;
   assert(isFree());
-  assert.equal(await (await call).text(), "one,two");
+  assert.equal(await response.text(), "one,two");
   assert.equal(await told, "CLOSED");
   await (await client.permit("hubspot/acme")).release();
 });

@@ -106,7 +106,7 @@ test("a proxy that holds a stream back holds up no request", async () => {
   const cluster = await FakeCluster.start(1, { streams: "held" });
   clusters.push(cluster);
   cluster.slots = 0;
-  const client = new Client({ nodes: cluster.nodes });
+  const client = new Client({ nodes: cluster.nodes, deadline: 1_000 });
   for (let request = 0; request < 30; request++)
     client.permit("hubspot/acme", { maxWait: 60_000 }).catch(() => undefined);
   await until(() => cluster.count("AcquirePermit") === 30, "all wait at the node", 9_000);
@@ -196,8 +196,9 @@ test("a lease outlives a long computation when the cluster still has it", async 
   const { cluster, client } = await connected();
   cluster.lease = 300;
   const permit = await client.permit("hubspot/acme");
+  cluster.lease = 1_500;
   compute(500);
-  await new Promise((resolve) => setTimeout(resolve, 200));
+  await until(() => permit.isHeld || permit.signal.aborted);
   assert(permit.isHeld && !permit.signal.aborted);
   cluster.expire();
   await until(() => permit.signal.aborted);
