@@ -8,6 +8,7 @@ mod demo;
 mod dev;
 mod proxy;
 mod server;
+mod variables;
 
 use std::process::ExitCode;
 
@@ -62,6 +63,7 @@ enum Command {
 /// ([`crate::threads`]).
 pub fn main() -> ExitCode {
     let cli = arguments::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    variables::warn_of_misspelt();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::new(format!("cannot start: {error}")).report(),
@@ -100,5 +102,19 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    /// One long flag pushes the text of all flags to the right, where it has no room.
+    #[test]
+    fn help_has_room_for_its_text() {
+        let mut commands = vec![Cli::command()];
+        while let Some(command) = commands.pop() {
+            commands.extend(command.get_subcommands().cloned());
+            for width in [80, 100, 140, 200] {
+                let help = command.clone().term_width(width).render_help().to_string();
+                let indent = help.lines().map(|line| line.len() - line.trim_start().len()).max();
+                assert!(indent.unwrap() + 30 < width, "{width} columns:\n{help}");
+            }
+        }
     }
 }

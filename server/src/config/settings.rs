@@ -10,6 +10,7 @@ use crate::tls::PortTls;
 
 /// The flags and environment variables of `tollgate server`.
 #[derive(Clone, Debug, Default, Args)]
+#[command(next_line_help = true)]
 pub struct Flags {
     /// The configuration file (TOML). Flags and environment variables override it.
     #[arg(long, env = "TOLLGATE_CONFIG", value_name = "FILE")]
