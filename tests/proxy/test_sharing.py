@@ -1,12 +1,11 @@
 """Calls that need not be made."""
 
-import base64
-import hmac
 import json
 import os
 import time
 
 import pytest
+from hubspot.utils.signature import Signature
 
 from processes import eventually
 from rig import ROOMY
@@ -134,11 +133,10 @@ def test_large_answers_lie_on_the_disk_within_its_bound(rig):
 
 
 def hubspot(proxy, record, secret):
-    body, now = json.dumps([{"objectId": int(record)}]).encode(), str(int(time.time() * 1_000))
+    body, now = json.dumps([{"objectId": int(record)}]), str(int(time.time() * 1_000))
     path = f"/_webhooks{proxy.prefix}"
-    signed = hmac.digest(secret.encode(), f"POSThttp://{proxy.address}{path}".encode() + body + now.encode(), "sha256")
-    signature = base64.b64encode(signed).decode()
-    return proxy.call(path, "POST", body, x_hubspot_signature_v3=signature, x_hubspot_request_timestamp=now)
+    signature = Signature.get_signature(secret, body, "v3", f"http://{proxy.address}{path}", "POST", now)
+    return proxy.call(path, "POST", body.encode(), x_hubspot_signature_v3=signature, x_hubspot_request_timestamp=now)
 
 
 def salesforce(proxy, record, secret):
