@@ -42,7 +42,7 @@ dist *ARGS:
 # Checks for minutes that 200 careless workers get 98 % of a vendor's rate through two proxies, while the leader and a proxy are killed
 e2e-proxy:
     [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
-    TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -s test_workers.py
+    TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -s test_workers.py test_slow_vendor.py
 
 # Runs what CI runs
 ci:

@@ -15,6 +15,8 @@ from urllib.request import urlopen
 
 PATIENCE_S = 60  # The bound of every wait. It is long because the machines that run this are shared.
 
+LONG = bool(os.environ.get("TOLLGATE_E2E_LONG"))
+
 _given_ports: set[int] = set()
 
 
@@ -103,11 +105,16 @@ class Cluster(ExitStack):
     def leader(self) -> subprocess.Popen[bytes]:
         return self.processes[self.command("cluster", "status")["leader_id"]]
 
-    def proxy(self, origins: Mapping[str, str], tls: bool = False) -> Proxy:
-        """Every resource is given its origin, so that no call can go to a preset's real one."""
+    def proxy(self, origins: Mapping[str, str], tls: bool = False, is_busy: bool = True) -> Proxy:
+        """Every resource is given its origin, so that no call can go to a preset's real one.
+
+        On a machine that `is_busy`, the vendor can take long to notice a call, so only the resource's tolerance holds.
+        """
         listen, http = free_address(), free_address()
         arguments = [f"{resource}={origin}" for resource, origin in origins.items()]
         arguments += ["--allow-private", f"--listen={listen}", f"--listen-http={http}", f"--nodes={self.nodes}"]
+        if is_busy:
+            arguments.append("--dispatch-tolerance=1m")
         if tls:
             tollgate("cert", "authority", "--dir", self.directory)
             tollgate("cert", "node", 1, "--host=127.0.0.1", "--dir", self.directory)

@@ -5,6 +5,8 @@ import time
 from contextlib import closing
 from http.client import HTTPConnection
 
+import pytest
+
 from processes import PATIENCE_S, eventually
 from rig import ONE_SLOT, ROOMY
 from upstream import window
@@ -36,6 +38,40 @@ def test_the_calls_ahead_count_towards_the_wait(rig):
     for connection in waiting:
         connection.close()
     assert proxy.has_waiting(0)
+
+
+def test_the_calls_that_wait_in_other_proxies_count_too(rig):
+    proxy, other = (rig.start(window("slow", 1, "20m"), "", "--max-wait=50m") for _ in range(2))
+    proxy.call()
+    with closing(proxy.send("/first")), closing(proxy.send("/second")):
+        assert eventually(lambda: rig.cluster.command("resource", "usage", rig.resource)["waiting"] == 2)
+        refused = other.call("/third")
+    assert refused.status == 429
+    assert 3_500 < int(refused.headers["retry-after"]) < 3_700
+
+
+@pytest.mark.parametrize(("body", "counts_from_its_end"), [(b"{}", False), (bytes(100_000), True)], ids=["small", "large"])
+def test_a_slow_call_counts_from_when_it_was_sent_unless_its_upload_is_large(rig, body, counts_from_its_end):
+    limits = ONE_SLOT + window("slow", 1, "100s") + "resolution = 1000"
+    proxy = rig.start(f'dispatch_tolerance = "2s"{limits}', "", "--max-wait=0s")
+    time.sleep(2)  # A cluster counts no call from earlier than its own start plus the tolerance.
+    rig.hold_answers()
+    began = time.monotonic()
+    answer = rig.later(proxy.call, "/", "POST", body)
+    assert rig.has_calls(1)
+    # Longer than the proxy may have taken to get the permit, which it counts as time after the grant.
+    time.sleep(time.monotonic() - began + 1)
+    answered_at = time.monotonic()
+    rig.vendor.gate.set()
+    assert answer.result().status == 200
+    assert rig.has_used("slot", 0)
+
+    asked_at = time.monotonic()
+    left = int(proxy.call().headers["retry-after-ms"]) / 1_000 - 100
+    if counts_from_its_end:
+        assert time.monotonic() + left >= min(answered_at, began + 2)
+    else:
+        assert asked_at + left < answered_at
 
 
 def test_urgent_calls_go_first_and_callers_that_hang_up_leave(rig):
@@ -75,7 +111,7 @@ def test_a_vendors_refusal_reaches_the_other_proxies(rig):
 
 
 def test_frequent_calls_are_all_counted_though_they_share_permits(rig):
-    proxy = rig.start(window("calls", 1_000_000, "1h"))
+    proxy = rig.start(window("calls", 1_000_000, "1h"), "", "--log-level=info,tollgate_proxy::turn=debug")
 
     def caller(_):
         with closing(HTTPConnection(proxy.address, timeout=PATIENCE_S)) as connection:
@@ -92,8 +128,8 @@ def test_frequent_calls_are_all_counted_though_they_share_permits(rig):
         assert len(remaining) < 400
     # A share of a permit that expires before its call is sent stays spent.
     assert len(rig.vendor.calls) == 480
-    time.sleep(0.5)
-    assert 480 <= rig.cluster.used(rig.resource)["calls"] < 2 * 480
+    expired = proxy.log.read_text().count("a share of a permit was not used")
+    assert rig.has_used("calls", 480 + expired)
     rig.cluster.command("resource", "pause", rig.resource)
     assert eventually(lambda: proxy.call().headers["tollgate-error"] == "PAUSED")
 

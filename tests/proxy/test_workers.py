@@ -6,7 +6,6 @@ so the vendor may serve them twice. The death of the leader must not show at all
 """
 
 import asyncio
-import os
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -16,13 +15,12 @@ from statistics import mean
 
 import aiohttp
 
-from processes import Cluster, Proxy
+from processes import LONG, Cluster, Proxy
 from vendors.hubspot import HubSpot
 from vendors.vendor import TOKEN
 
 WORKERS = 200
 RESOURCE = "hubspot/acme"
-LONG = bool(os.environ.get("TOLLGATE_E2E_LONG"))
 
 # The long run has the preset as it is. The short one has shorter windows, and a tolerance for busy machines.
 AMOUNT, PERIOD_S, WINDOWS = (190, 10, 13) if LONG else (150, 2, 6)
@@ -96,7 +94,7 @@ def test_careless_workers_get_no_429_and_lose_no_answer(tmp_path: Path) -> None:
     vendor, names = HubSpot(AMOUNT, PERIOD_S), [f"contact-{number}" for number in range(WINDOWS * AMOUNT)]
     with Cluster(tmp_path) as cluster, vendor.serving():
         cluster.define(RESOURCE, DEFINITION)
-        fleet = Fleet([cluster.proxy({RESOURCE: vendor.origin}) for _ in range(2)], iter(names))
+        fleet = Fleet([cluster.proxy({RESOURCE: vendor.origin}, is_busy=not LONG) for _ in range(2)], iter(names))
         asyncio.run(run(cluster, fleet, vendor))
 
     assert vendor.complaints == []

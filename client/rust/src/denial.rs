@@ -29,6 +29,9 @@ pub struct Denial {
     pub retry_after: Option<Duration>,
     /// How long the request waited for its turn at the server; 0 when it was decided at once.
     pub waited: Duration,
+    /// How many requests with the same consumer and priority wait for the same limits. They go first, and `retry_after` does not
+    /// count them.
+    pub waiting_ahead: u32,
 }
 
 /// What stands in the way of a permit.
@@ -146,6 +149,7 @@ impl From<v1::DeniedPermit> for Denial {
             v1::DenialReason::Unspecified => DenialReason::Other,
         };
         Denial {
+            waiting_ahead: denied.waiting_ahead,
             resource: denied.resource,
             reason,
             limit: denied.limit,

@@ -255,6 +255,10 @@ pub struct DeniedPermit {
     /// Absent: all calls with the `paused_key` are affected, or all calls to the resource.
     #[prost(message, optional, boxed, tag = "12")]
     pub calls: ::core::option::Option<::prost::alloc::boxed::Box<CallScope>>,
+    /// How many requests with the same consumer and priority are waiting for the same limits. They go first, and
+    /// `retry_after` does not count them. 0 with a `coalesce_key`.
+    #[prost(uint32, tag = "13")]
+    pub waiting_ahead: u32,
 }
 /// Selects the calls that have all of these labels. An empty label matches any value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -464,6 +468,12 @@ pub struct ReleasePermitRequest {
     /// How long to keep the result: 5 s to 30 days. Default 5 s. Only with a `result`.
     #[prost(message, optional, tag = "9")]
     pub result_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// How long after its grant the call had reached the vendor, at the latest: 0 to 1 hour. If the vendor has answered,
+    /// windows count the call from then, so slow responses waste less of them. State it only if you know when the request
+    /// left, and add time for the network. Default: the time until this release, or `Resource.dispatch_tolerance` if that
+    /// is shorter.
+    #[prost(message, optional, tag = "10")]
+    pub arrived_within: ::core::option::Option<::prost_types::Duration>,
 }
 /// The vendor's response, unmodified. The vendor's preset selects the parts that matter.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -27,6 +27,7 @@ pub fn denied(denial: &Denial) -> v1::DeniedPermit {
         exhausted: denial.exhausted.iter().map(exhausted).collect(),
         retry_after: denial.retry_after.and_then(wire),
         waited: wire(denial.waited),
+        waiting_ahead: denial.waiting_ahead,
         calls: denial.calls().cloned().map(Box::new),
         ..Default::default()
     };
@@ -109,6 +110,7 @@ mod tests {
                 paused_key: "first".to_owned(),
                 resource: "a/b".to_owned(),
                 waited: seconds(6),
+                waiting_ahead: 9,
                 budget: "crm".to_owned(),
                 circuit: Some(Box::new(v1::Circuit { times_opened: 7, ..Default::default() })),
                 pace: Some(Box::new(v1::Pace { micros_per_second: 8, ..Default::default() })),

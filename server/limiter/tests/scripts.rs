@@ -34,6 +34,7 @@ scripts! {
     what_a_vendor_has_left_is_compared_with_what_was_left_then
     a_lowered_tolerance_counts_for_new_calls
     a_window_that_opens_with_a_lost_call_stays_open
+    a_call_counts_from_its_arrival
     a_call_counts_from_its_end
     calls_of_late_programs_count_from_their_end
     a_call_counted_until_the_tolerance_at_first

@@ -17,6 +17,8 @@ pub struct Settings {
     pub max_wait: Duration,
     /// How long a vendor may be silent.
     pub vendor_timeout: Duration,
+    /// How long a call may take to reach the vendor.
+    pub dispatch_tolerance: Duration,
     /// Whether callers need a token of the cluster.
     pub require_tokens: bool,
     /// Where callers reach the proxy, for links. By default, that is the `Host` that a caller names.

@@ -97,6 +97,7 @@ impl Leader {
             amounts: Default::default(),
             answer: None,
             result: None,
+            arrived_within: None,
         });
         let freed = self.limiter.freed_by(&release).expect("the permit holds the slot");
         self.apply(release);

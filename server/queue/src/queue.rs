@@ -308,7 +308,7 @@ impl<C> Parked<C> {
     }
 }
 
-fn flow_key(limiter: &Limiter, acquire: &tollgate_limiter::Acquire, alternative: u32) -> FlowKey {
+pub(crate) fn flow_key(limiter: &Limiter, acquire: &tollgate_limiter::Acquire, alternative: u32) -> FlowKey {
     FlowKey {
         priority: acquire.priority,
         consumer: acquire.consumer.clone(),

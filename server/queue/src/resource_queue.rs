@@ -119,6 +119,11 @@ impl ResourceQueue {
         self.flows.values().filter_map(|flow| Some((&*flow.key, flow.head()?)))
     }
 
+    /// How many wait in the flow of that key.
+    pub fn flow_length(&self, key: &FlowKey) -> usize {
+        self.by_key.get(key).and_then(|id| self.flows.get(id)).map_or(0, |flow| flow.members.len())
+    }
+
     /// Adds a request to the flow of that key, or to a new flow named `fresh` if there is none. Returns the
     /// flow.
     pub fn join(

@@ -321,5 +321,6 @@ fn others_wait(line: Option<&Line>, due_in: Option<Nanos>) -> Denial {
         retry_after: Some(due_in.unwrap_or_default().max(RETRY_AFTER_MIN)),
         reason: DenialReason::OthersWait,
         alternative: 0,
+        waiting_ahead: 0,
     }
 }

@@ -17,6 +17,7 @@ const TLS_KEYS: &str = "certificate=FILE,key=FILE[,authorities=FILE,client_certi
 
 /// The flags and environment variables of `tollgate proxy`.
 #[derive(Debug, clap::Parser)]
+#[command(next_line_help = true)]
 pub struct Flags {
     /// A resource, such as `hubspot/acme`. Calls to /RESOURCE/PATH go to PATH at the origin that its preset knows, or that you name.
     #[arg(value_name = "RESOURCE[=ORIGIN]")]
@@ -45,6 +46,10 @@ pub struct Flags {
     /// How long the upload and the wait for an answer may take together, and how long an answer may then be silent.
     #[arg(long, env = "TOLLGATE_PROXY_VENDOR_TIMEOUT", value_name = "DURATION", default_value = "10m")]
     pub vendor_timeout: Pause,
+
+    /// How long a call may take to reach the vendor. Windows count it from then, if its resource's tolerance is longer. Up to 1m.
+    #[arg(long, env = "TOLLGATE_PROXY_DISPATCH_TOLERANCE", value_name = "DURATION", default_value = "100ms")]
+    pub dispatch_tolerance: Pause,
 
     /// Serve only callers that present a token of the cluster.
     #[arg(long, env = "TOLLGATE_PROXY_REQUIRE_TOKENS", value_parser = clap::builder::BoolishValueParser::new())]
@@ -140,6 +145,9 @@ impl Flags {
         if !(Pause::from_millis(1)..=Pause::from_millis(86_400_000)).contains(&self.vendor_timeout) {
             return Err("--vendor-timeout: must be 1ms to 24h".to_owned());
         }
+        if self.dispatch_tolerance > Pause::from_millis(60_000) {
+            return Err("--dispatch-tolerance: must be 1m or less".to_owned());
+        }
         let of_user = env::var_os("XDG_CACHE_HOME")
             .map(PathBuf::from)
             .or_else(|| Some(env::home_dir()?.join(".cache")));
@@ -147,6 +155,7 @@ impl Flags {
         Ok(Settings {
             max_wait: self.max_wait.0,
             vendor_timeout: self.vendor_timeout.0,
+            dispatch_tolerance: self.dispatch_tolerance.0,
             require_tokens: self.require_tokens,
             public_url: self.public_url.clone(),
             is_encrypted: self.tls.is_some(),

@@ -166,6 +166,7 @@ fn denied() -> CommandOutcome {
         retry_after: None,
         reason: DenialReason::LimitExhausted,
         alternative: 0,
+        waiting_ahead: 0,
     })
 }
 

@@ -83,6 +83,7 @@ mod tests {
             retry_after: None,
             reason: DenialReason::LimitExhausted,
             alternative: 0,
+            waiting_ahead: 0,
         };
         let denied = Reply::Command {
             result: Box::new(Ok(CommandOutcome::Denied(denial))),

@@ -39,6 +39,7 @@ pub struct Permit {
     usage: Vec<LimitUsage>,
     replayed: bool,
     waited: Duration,
+    granted_from: SleepAwareInstant,
     dispatch_until: Option<End>,
     /// What the vendor answered, as far as the call has said so by itself.
     answered: Mutex<Option<Answer>>,
@@ -87,6 +88,7 @@ impl Permit {
             usage: granted.usage,
             replayed: granted.replayed,
             waited: granted.waited.map(from_wire).unwrap_or_default(),
+            granted_from,
             dispatch_until,
             answered: Mutex::default(),
         }
@@ -110,6 +112,11 @@ impl Permit {
     /// How long the request waited for its turn at the server; 0 when it was decided at once.
     pub fn waited(&self) -> Duration {
         self.waited
+    }
+
+    /// How long ago it was granted, at most.
+    pub fn age(&self) -> Duration {
+        self.granted_from.elapsed()
     }
 
     /// The name of the credential to call the vendor with; empty when the resource lists none.

@@ -98,6 +98,13 @@ impl Release {
         self
     }
 
+    /// How long after its grant the call had reached the vendor: the permit's [`age`](Permit::age) when the request left, plus time
+    /// for the network. Windows then count a slow call from there, and not from the end of the resource's `dispatch_tolerance`.
+    pub fn arrived_within(mut self, span: Duration) -> Release {
+        self.request.arrived_within = Some(to_wire(span));
+        self
+    }
+
     /// What the vendor answered, and whose preset reads it, such as `hubspot`. If it says to wait, that holds for the whole fleet. What
     /// it says of the [cost](Answer::cost) and the [amounts](Answer::amount) is settled.
     pub fn answer(mut self, vendor: &str, answer: Answer) -> Release {

@@ -99,6 +99,7 @@ pub fn release(permit: PermitId) -> Command {
         amounts: Default::default(),
         answer: None,
         result: None,
+        arrived_within: None,
     })
 }
 

@@ -1,7 +1,7 @@
 //! When a call has arrived at the vendor, at the latest. Windows count it for a period from then.
 //!
 //! At the grant, that is the end of the dispatch tolerance. A call that the vendor answers sooner cannot arrive later, so it counts from
-//! its end.
+//! its end. A client that knows when it sent the call can name an earlier time in its release.
 //!
 //! A busy program breaks the tolerance: it receives a permit in time, computes, and only then sends the call. Such a program also returns
 //! permits that were too old when it came to them. For a while after that, slow calls of the resource count from their end, too. That
@@ -10,7 +10,7 @@
 use super::Limiter;
 use crate::{
     log_version::LogVersion,
-    model::{Anchor, CallOutcome, LimitKind, Nanos, PermitId, Release, Stamp},
+    model::{Anchor, CallOutcome, ClusterTime, LimitKind, Nanos, PermitId, Release, Stamp},
     state::{Counters, Permit, ResourceState, terms_of},
 };
 
@@ -23,8 +23,8 @@ impl Limiter {
         if let Some(permit) = self.permits.get(id)
             && let Some(state) = self.resources.get_mut(&permit.resource)
         {
-            note_served(state, permit, (self.rules, ends));
-            note_release(state, permit, CallOutcome::Ok, (self.rules, ends));
+            note_served(state, permit, None, (self.rules, ends));
+            note_release(state, permit, &Release::with(id, CallOutcome::Ok), (self.rules, ends));
         }
         // A permit that has ended needs no release.
         let _ = self.release(&Release::with(id, CallOutcome::Unknown));
@@ -40,7 +40,7 @@ pub(super) fn was_answered(outcome: CallOutcome) -> bool {
 pub(super) fn note_release(
     state: &mut ResourceState,
     permit: &Permit,
-    outcome: CallOutcome,
+    &Release { outcome, arrived_within, .. }: &Release,
     (rules, now): (LogVersion, Stamp),
 ) {
     if rules < LogVersion::CALLS_COUNT_FROM_THEIR_END {
@@ -52,20 +52,25 @@ pub(super) fn note_release(
     if outcome == CallOutcome::NotSent && was_too_old {
         state.late_at = Some(now.cluster);
     }
-    if !was_answered(outcome) || !counts_from_its_end(state, permit, now) {
+    let Some(by) = arrived_by(state, permit, arrived_within, now).filter(|_| was_answered(outcome)) else {
         return;
-    }
+    };
     for debited in &permit.debits {
         let Some(at) = state.position(debited.limit) else { continue };
         let ResourceState { definition, limits, .. } = &mut *state;
-        limits[at].note_end(terms_of(definition, &definition.limits[at]), debited, now);
+        limits[at].note_end(terms_of(definition, &definition.limits[at]), debited, by, now);
     }
 }
 
 /// The vendor has served the call of the permit: windows that open with a request have opened by then.
-pub(super) fn note_served(state: &mut ResourceState, permit: &Permit, (rules, now): (LogVersion, Stamp)) {
-    let from_its_end =
-        rules >= LogVersion::CALLS_COUNT_FROM_THEIR_END && counts_from_its_end(state, permit, now);
+pub(super) fn note_served(
+    state: &mut ResourceState,
+    permit: &Permit,
+    arrived_within: Option<Nanos>,
+    (rules, now): (LogVersion, Stamp),
+) {
+    let by = arrived_by(state, permit, arrived_within, now)
+        .filter(|_| rules >= LogVersion::CALLS_COUNT_FROM_THEIR_END);
     for debited in &permit.debits {
         let Some(at) = state.position(debited.limit) else { continue };
         let ResourceState { definition, limits, .. } = &mut *state;
@@ -78,13 +83,19 @@ pub(super) fn note_served(state: &mut ResourceState, permit: &Permit, (rules, no
             && let Counters::Rate(counters) = &mut limits[at].counters
             && let Some(counter) = counters.get_mut(&debited.scope_value)
         {
-            counter.note_arrival(terms_of(definition, limit), &debited.debit, from_its_end.then_some(now));
+            counter.note_arrival(terms_of(definition, limit), &debited.debit, by, now);
         }
     }
 }
 
-/// Whether a call that ends now counts from now, and not from the end of its tolerance.
-fn counts_from_its_end(state: &ResourceState, permit: &Permit, now: Stamp) -> bool {
+/// From when a call that ends now counts. `None`: from the end of its tolerance.
+fn arrived_by(
+    state: &ResourceState,
+    permit: &Permit,
+    within: Option<Nanos>,
+    now: Stamp,
+) -> Option<ClusterTime> {
+    let by = within.map_or(now.cluster, |within| now.cluster.min(permit.granted_at + within));
     let programs_are_late = state.late_at.is_some_and(|at| now.cluster.since(at) <= LATE_FOR);
-    programs_are_late || now.cluster < permit.granted_at + state.definition.dispatch_tolerance
+    (programs_are_late || by < permit.granted_at + state.definition.dispatch_tolerance).then_some(by)
 }

@@ -116,17 +116,24 @@ impl Share {
 }
 
 impl Share {
-    fn note_end(&mut self, terms: CounterParams, value: &Label, debit: &ShareDebit, now: Stamp) {
+    fn note_end(
+        &mut self,
+        terms: CounterParams,
+        value: &Label,
+        debit: &ShareDebit,
+        by: ClusterTime,
+        now: Stamp,
+    ) {
         let of = |kind| CounterParams { kind, ..terms };
         if let Counters::Rate(counters) = &mut self.used
             && let Some(counter) = counters.get_mut(value)
         {
-            counter.note_end(of(&self.ceiling), &debit.used, now);
+            counter.note_end(of(&self.ceiling), &debit.used, by, now);
         }
         if let Some((reserve, covered)) = self.reserve.as_ref().zip(debit.covered.as_ref())
             && let Some(counter) = self.covered.get_mut(value)
         {
-            counter.note_end(of(reserve), &covered.units(), now);
+            counter.note_end(of(reserve), &covered.units(), by, now);
         }
     }
 }
@@ -178,25 +185,25 @@ impl LimitState {
 }
 
 impl LimitState {
-    /// The call of a permit has ended, so that it arrives no later than now: neither the limit nor budgets count it for longer.
-    pub(super) fn note_end(&mut self, terms: CounterParams, debited: &Debited, now: Stamp) {
+    /// The call of a permit has ended, and had arrived `by` then: neither the limit nor budgets count it for longer.
+    pub(super) fn note_end(&mut self, terms: CounterParams, debited: &Debited, by: ClusterTime, now: Stamp) {
         let LimitState { counters, shares, by_consumer, .. } = self;
         let Counters::Rate(counters) = counters else { return };
         let Debited { scope_value: value, debit, budget, .. } = debited;
         if let Some(counter) = counters.get_mut(value) {
-            counter.note_end(terms, debit, now);
+            counter.note_end(terms, debit, by, now);
         }
         let Some(budget) = budget else { return };
         if let Some(debit) = &budget.share
             && let Some(share) = shares.iter_mut().find(|share| share.id == debit.share)
         {
-            share.note_end(terms, value, debit, now);
+            share.note_end(terms, value, debit, by, now);
         }
         if let Some(debit) = &budget.by_consumer
             && let Some(by_consumer) = by_consumer.get_mut()
             && let Some(counter) = by_consumer.get_mut(&(value.clone(), budget.consumer.clone()))
         {
-            counter.note_end(terms, debit, now);
+            counter.note_end(terms, debit, by, now);
         }
     }
 }

@@ -159,5 +159,6 @@ fn call_under_way(free_in: Nanos) -> Denial {
         retry_after: Some(free_in),
         reason: DenialReason::CallUnderWay,
         alternative: 0,
+        waiting_ahead: 0,
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn evaluate(
         Gate::Open => (limit, retry_after(Nanos::ZERO), reason(state, binding, now)),
         Gate::Shut { reason, opens_in } => (None, opens_in.and_then(retry_after), reason),
     };
-    Err(Denial { limit, exhausted, retry_after, reason, alternative: 0 })
+    Err(Denial { limit, exhausted, retry_after, reason, alternative: 0, waiting_ahead: 0 })
 }
 
 /// Why the binding limit denies: it has no room, or its pace is reduced after a vendor blocked it.

@@ -63,6 +63,7 @@ impl Limiter {
             was_reported: permit.reported,
             rules: self.rules,
             granted: Some(&*permit),
+            arrived_within: release.arrived_within,
             caller: CallLabels::with(&permit),
         };
         let newest = PermitId(self.permits_granted);
@@ -76,7 +77,7 @@ impl Limiter {
             state.conditions.note_trouble(release.permit);
         }
         let circuit_change = report::apply_feedback(state, &call, answer.as_deref(), newest, now);
-        arrival::note_release(state, &permit, *outcome, (self.rules, now));
+        arrival::note_release(state, &permit, release, (self.rules, now));
         if self.rules >= LogVersion::RELEASED_KEYS_ARE_REMEMBERED
             && !permit.key.is_empty()
             && !crate::seeded_bug!("released-keys-are-forgotten")

@@ -30,6 +30,8 @@ pub(super) struct Call<'a> {
     pub rules: LogVersion,
     /// The permit, while it is remembered.
     pub granted: Option<&'a Permit>,
+    /// See [`Release::arrived_within`](crate::Release::arrived_within).
+    pub arrived_within: Option<Nanos>,
     /// The caller and the operation. For a permit that is not remembered, this is only what the report says; what the report
     /// omits is unknown.
     pub caller: CallLabels<'a>,
@@ -103,6 +105,7 @@ impl Limiter {
         };
         let caller = granted.map_or(reported, CallLabels::with);
         let call = Call {
+            arrived_within: None,
             key: &key,
             permit: report.permit,
             outcome: report.outcome,
@@ -144,7 +147,7 @@ pub(super) fn apply_feedback(
     now: Stamp,
 ) -> Option<CircuitChange> {
     if let Some(permit) = call.granted.filter(|_| call.outcome == CallOutcome::Ok) {
-        arrival::note_served(state, permit, (call.rules, now));
+        arrival::note_served(state, permit, call.arrived_within, (call.rules, now));
     }
     if !call.key.is_empty() && !state.definition.keys.contains(call.key) {
         // The key was removed, and reports about it no longer matter.

@@ -104,13 +104,19 @@ impl FirstRequestWindowCounter {
     }
 
     /// The vendor has served the call that was counted at `place`, `by` a moment that is known or by the end of the tolerance.
-    pub(super) fn note_arrival(&mut self, params: Params<'_>, place: Place, by: Option<ClusterTime>) {
+    pub(super) fn note_arrival(
+        &mut self,
+        params: Params<'_>,
+        place: Place,
+        by: Option<ClusterTime>,
+        now: ClusterTime,
+    ) {
         let Place::FirstRequest { window, at } = place else { return };
         if window != self.opened_at || self.floats {
             return;
         }
         // As if it had been granted then. A window that has closed stays closed.
-        let at = by.filter(|by| self.is_open(params, *by)).map_or(at, |by| by - params.tolerance);
+        let at = by.filter(|_| self.is_open(params, now)).map_or(at, |by| by - params.tolerance);
         match self.arrival {
             Arrival::Assumed if by.is_none() => {}
             Arrival::Awaited => (self.arrival, self.opens_by) = (Arrival::Known, at),

@@ -14,7 +14,7 @@ use super::{
     sliding_window::SlidingWindowCounter,
     token_bucket::{self, TokenBucketCounter},
 };
-use crate::model::{Anchor, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp};
+use crate::model::{Anchor, ClusterTime, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp};
 
 /// The state of one rate limit for one scope value. Stamps must not go backwards from call to call, and the terms must be
 /// those that the counter was made for or carried to.
@@ -128,20 +128,20 @@ impl RateCounter {
     }
 
     /// The vendor has served the call of this debit, `by` a moment that is known or by the end of the tolerance.
-    pub fn note_arrival(&mut self, terms: CounterParams, debit: &Debit, by: Option<Stamp>) {
+    pub fn note_arrival(&mut self, terms: CounterParams, debit: &Debit, by: Option<ClusterTime>, now: Stamp) {
         if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(params)) =
             (self, KindParams::of(terms))
         {
-            counter.note_arrival(params, debit.place, by.map(|by| by.cluster));
+            counter.note_arrival(params, debit.place, by, now.cluster);
         }
     }
 
-    /// The call of this debit has ended, so it arrives no later than now.
-    pub fn note_end(&mut self, terms: CounterParams, debit: &Debit, now: Stamp) {
+    /// The call of this debit has ended, and had arrived `by` then.
+    pub fn note_end(&mut self, terms: CounterParams, debit: &Debit, by: ClusterTime, now: Stamp) {
         if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(params)) =
             (self, KindParams::of(terms))
         {
-            counter.note_end(params, debit.place, debit.amount, now.cluster);
+            counter.note_end(params, debit.place, debit.amount, by, now.cluster);
         }
     }
 

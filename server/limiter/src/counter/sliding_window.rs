@@ -9,7 +9,7 @@
 //! it was granted at `g − period − tolerance` or later, in a sub-bucket that ends after that. Hence at g all of them
 //! were still counted, and the grant at g made sure that their sum is at most the amount.
 //!
-//! A call that has ended at e arrived by then, so it counts until `e + period`: as if it had been granted at `e − tolerance`. The proof
+//! A call that is known to have arrived by e, such as its end, counts until `e + period`: as if it had been granted at `e − tolerance`. The proof
 //! holds for it, too: it arrived at x or later, hence `e ≥ x ≥ g − period`, and at g it still counted. That covers a call that came
 //! after its tolerance as well, if its end is known while it counts.
 //!
@@ -124,12 +124,20 @@ impl SlidingWindowCounter {
         self.sub_buckets[youngest].index
     }
 
-    /// The call that was counted at `place` has ended, and weighs `amount`. If it still counts, it does for a period from now.
-    pub(super) fn note_end(&mut self, params: Params<'_>, place: Place, amount: u64, now: ClusterTime) {
+    /// The call that was counted at `place` weighs `amount`, and had arrived `by` then. If it still counts, it does for a period from then.
+    pub(super) fn note_end(
+        &mut self,
+        params: Params<'_>,
+        place: Place,
+        amount: u64,
+        by: ClusterTime,
+        now: ClusterTime,
+    ) {
         let Place::Sliding { width_ns, index } = place else { return };
         let counts = width_ns == params.width_ns() && now < params.counts_until(index);
         let Some(position) = self.position(index).filter(|_| counts) else { return };
-        let index = params.index_of(now - params.tolerance);
+        // Older sub-buckets would count no more either, and take memory.
+        let index = params.index_of(by.max(now - params.window.period) - params.tolerance);
         let moved = self.sub_buckets[position].used.min(amount);
         self.sub_buckets[position].used -= moved;
         self.sum -= u128::from(moved);

@@ -252,12 +252,23 @@ pub struct Release {
     /// What the vendor reported of its limits.
     #[n(4)]
     pub answer: Option<Box<VendorAnswer>>,
+    /// How long after its grant the call had reached the vendor, if the client knows.
+    #[n(7)]
+    pub arrived_within: Option<Nanos>,
 }
 
 impl Release {
     /// With nothing but how the call ended.
     pub fn with(permit: PermitId, outcome: CallOutcome) -> Release {
-        Release { permit, outcome, cost: None, amounts: BTreeMap::new(), result: None, answer: None }
+        Release {
+            permit,
+            outcome,
+            cost: None,
+            amounts: BTreeMap::new(),
+            result: None,
+            answer: None,
+            arrived_within: None,
+        }
     }
 }
 

@@ -166,6 +166,9 @@ pub struct Denial {
     /// Which of the resources this is about, the one that is available first: 0 is the request's own, then its alternatives.
     #[cbor(n(4), default)]
     pub alternative: u32,
+    /// How many requests like this one wait for that resource. The leader sets it; the limiter knows of none.
+    #[cbor(n(5), default)]
+    pub waiting_ahead: u32,
 }
 
 impl Denial {

@@ -40,7 +40,15 @@ impl Fleet {
         };
         let result = Some(CallResult { bytes: ResultBytes::new(bytes).unwrap(), ttl });
         let (outcome, amounts) = (CallOutcome::Ok, BTreeMap::new());
-        let release = Release { permit: grant.permit, outcome, cost: None, amounts, answer: None, result };
+        let release = Release {
+            permit: grant.permit,
+            outcome,
+            cost: None,
+            amounts,
+            answer: None,
+            result,
+            arrived_within: None,
+        };
         assert!(self.apply(Command::Release(release)).is_ok());
     }
 

@@ -36,7 +36,15 @@ impl Account {
     fn release(&mut self, permit: u64) -> CommandResult {
         let outcome = CallOutcome::NotSent;
         let (permit, amounts) = (PermitId(permit), BTreeMap::new());
-        let release = Release { permit, outcome, cost: None, amounts, answer: None, result: None };
+        let release = Release {
+            permit,
+            outcome,
+            cost: None,
+            amounts,
+            answer: None,
+            result: None,
+            arrived_within: None,
+        };
         self.apply(&[Command::Release(release)]).remove(0)
     }
 }

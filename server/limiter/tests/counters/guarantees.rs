@@ -150,6 +150,7 @@ proptest! {
         steps in steps(acquires()),
         delays in delays(),
         fates in prop::collection::vec((any::<bool>(), any::<bool>()), 1..20),
+        ago in prop_oneof![Just(0), 0..200u64],
     ) {
         let LimitKind::FixedWindow(window) = rules.kind.clone() else { unreachable!() };
         let mut history = History::new(rules);
@@ -163,8 +164,8 @@ proptest! {
             let served = history.calls.iter_mut().zip(fates.iter().cycle());
             let now = history.now;
             for (call, _) in served.filter(|(call, (_, is_told))| call.sent && *is_told) {
-                history.counter.note_arrival(history.rules.terms(), &call.debit, Some(now));
-                call.arrived_by.get_or_insert(now.cluster);
+                let by = *call.arrived_by.get_or_insert(call.at.cluster.max(now.cluster - Nanos(ago)));
+                history.counter.note_arrival(history.rules.terms(), &call.debit, Some(by), now);
             }
         }
         let (mut closes, mut sum) = (0, 0);

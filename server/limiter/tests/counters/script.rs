@@ -105,7 +105,7 @@ pub enum Action {
     /// One of the calls weighed more, by so much.
     Owe { which: prop::sample::Index, extra: u64 },
     /// The vendor has answered one of the calls.
-    End { which: prop::sample::Index },
+    End { which: prop::sample::Index, ago: u64 },
 }
 
 pub fn steps(actions: impl Strategy<Value = Action>) -> impl Strategy<Value = Vec<Step>> {
@@ -133,7 +133,8 @@ pub fn refunds() -> impl Strategy<Value = Action> {
 }
 
 pub fn ends() -> impl Strategy<Value = Action> {
-    any::<prop::sample::Index>().prop_map(|which| Action::End { which })
+    (any::<prop::sample::Index>(), prop_oneof![Just(0), 0..200u64])
+        .prop_map(|(which, ago)| Action::End { which, ago })
 }
 
 pub fn settlements() -> impl Strategy<Value = Action> {
@@ -189,7 +190,7 @@ impl History {
             Action::Refund { which } => self.refund(which),
             Action::Settle { which, amount } => self.settle(which, *amount),
             Action::Owe { which, extra } => self.owe(which, *extra),
-            Action::End { which } => self.end(which),
+            Action::End { which, ago } => self.end(which, Nanos(*ago)),
         }
     }
 
@@ -243,11 +244,13 @@ impl History {
         self.counter.correct(self.rules.terms(), &mut call.debit, call.amount, self.now);
     }
 
-    fn end(&mut self, which: &prop::sample::Index) {
+    /// The call had arrived so long `ago`.
+    fn end(&mut self, which: &prop::sample::Index, ago: Nanos) {
         let Some(call) = self.pick(which) else { return };
         let call = &mut self.calls[call];
-        self.counter.note_end(self.rules.terms(), &call.debit, self.now);
-        call.arrived_by = Some(self.now.cluster);
+        let by = call.at.cluster.max(self.now.cluster - ago);
+        self.counter.note_end(self.rules.terms(), &call.debit, by, self.now);
+        call.arrived_by = Some(by);
         call.may_be_late = matches!(&self.rules.kind, LimitKind::SlidingWindow(window)
             if self.now.cluster <= call.at.cluster + window.period + self.rules.tolerance);
     }

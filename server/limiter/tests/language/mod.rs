@@ -167,7 +167,16 @@ impl Script {
         let amounts = option(args, "amounts", parse::amounts)?.unwrap_or_default();
         let answer = parse::feedback::answer_with(outcome, args)?;
         let result = parse::result(args)?;
-        self.apply(Change::Release(Release { permit, outcome, cost, amounts, answer, result }))
+        let arrived_within = option(args, "arrived_within", span)?;
+        self.apply(Change::Release(Release {
+            permit,
+            outcome,
+            cost,
+            amounts,
+            answer,
+            result,
+            arrived_within,
+        }))
     }
 
     fn advance(&mut self, args: &mut ArgumentConsumer) -> Output {

@@ -75,6 +75,11 @@ impl Upload {
         self.body.whole().filter(|_| self.is_whole).map(|data| &data[..])
     }
 
+    /// Whether it leaves together with the head of the request.
+    pub fn is_small(&self) -> bool {
+        self.is_whole && self.length <= SMALL_BYTES as u64
+    }
+
     /// The body to send. A large one can be taken only once.
     pub fn take(&mut self) -> Buffered {
         self.body.copy().unwrap_or_else(|| mem::take(&mut self.body))

@@ -62,14 +62,14 @@ impl Stream {
                 }
             };
             let frame = tokio::select! {
-                            biased;
-                            () = lost => {
-             warn!("an answer is cut off, because its lease could not be renewed");
-             return None;
-            }
-                            frame = body.frame() => frame.transpose().ok()?,
-                            () = frames.closed() => return None,
-                        };
+                biased;
+                () = lost => {
+                    warn!("an answer is cut off, because its lease could not be renewed");
+                    return None;
+                }
+                frame = body.frame() => frame.transpose().ok()?,
+                () = frames.closed() => return None,
+            };
             let mut data = match frame.map(Frame::into_data) {
                 Some(Ok(data)) => data,
                 Some(Err(trailers)) => break Some(trailers),

@@ -70,25 +70,29 @@ async fn ask_cluster(call: &mut Call) -> Result<Turn, Refusal> {
 async fn queue(call: &mut Call, denial: &Denial) -> Result<Coalesced, Refusal> {
     let upstream = call.upstream.clone();
     let place = upstream.waiters.enter(&call.labels);
-    let Some(earliest) = outlook::earliest_turn(&call.definition, denial, place.ahead) else {
-        upstream.waiters.refused(Duration::MAX);
-        return Err(Error::Denied(Box::new(denial.clone())).into());
-    };
-    if earliest >= call.wait_left() {
-        upstream.waiters.refused(earliest);
-        let mut denial = denial.clone();
-        let retry_after = earliest.max(denial.retry_after.unwrap_or_default());
-        denial.retry_after = Some(retry_after);
-        return Err(Refusal::limited(
-            format!("{denial}, which is longer than this call may wait"),
-            retry_after,
-        ));
+    let earliest = outlook::earliest_turn(&call.definition, denial, place.ahead);
+    if earliest.is_none_or(|earliest| earliest >= call.wait_left()) {
+        upstream.waiters.refused(earliest.unwrap_or(Duration::MAX));
+        return Err(refuse(denial.clone(), earliest));
     }
     let waiting = decide(call, request(call).wait_up_to(call.wait_left()).deadline(DECISION_TIME));
     match upstream.context.closing.run_until_cancelled(waiting).await {
+        Some(Err(Error::Denied(denial))) => {
+            let earliest = outlook::earliest_turn(&call.definition, &denial, 0);
+            Err(refuse(*denial, earliest))
+        }
         Some(decision) => Ok(decision?),
         None => Err(Refusal::unavailable("SHUTTING_DOWN", "this proxy is stopping; call again")),
     }
+}
+
+/// The time to retry includes that of the calls that wait.
+fn refuse(mut denial: Denial, earliest: Option<Duration>) -> Refusal {
+    let Some(retry_after) = earliest.max(denial.retry_after) else {
+        return Error::Denied(Box::new(denial)).into();
+    };
+    denial.retry_after = Some(retry_after);
+    Refusal::limited(format!("{denial}, which is longer than this call may wait"), retry_after)
 }
 
 fn decide(call: &Call, request: Acquire) -> impl Future<Output = Result<Coalesced, Error>> + use<> {

@@ -1,5 +1,5 @@
-//! When a turn can come at the earliest. This is a lower bound: it knows only the calls that wait in this proxy, so a call that it
-//! lets wait may still be refused in the end.
+//! When a turn can come at the earliest. This is a lower bound: it counts only waiting calls of the same consumer and priority,
+//! so a call that it lets wait may still be refused in the end.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tollgate_client::{
 
 use crate::definition::Definition;
 
-/// For a request that got this denial, behind so many equal ones. `None` if only an operator can help.
+/// For a request that got this denial, behind so many equal ones in this proxy. `None` if only an operator can help.
 pub fn earliest_turn(definition: &Definition, denial: &Denial, ahead: u64) -> Option<Duration> {
     // Slots and calls under way can end at any moment. Their `retry_after` is the end of a lease.
     if denial.reason == DenialReason::CallUnderWay || definition.counts_slots(&denial.limit) {
@@ -29,7 +29,9 @@ pub fn earliest_turn(definition: &Definition, denial: &Denial, ahead: u64) -> Op
         .iter()
         .find(|exhausted| exhausted.limit == denial.limit)
         .map_or(1, |it| it.requested);
-    let queue = limit.and_then(|limit| time_to_grant(limit, ahead.saturating_mul(cost)));
+    // The cluster knows the calls of all proxies, but not their costs, nor those that are about to enter its queue.
+    let units = ahead.saturating_mul(cost).max(denial.waiting_ahead.into());
+    let queue = limit.and_then(|limit| time_to_grant(limit, units));
     Some(first.saturating_add(queue.unwrap_or_default()))
 }
 

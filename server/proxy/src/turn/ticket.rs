@@ -29,6 +29,8 @@ pub struct Ticket {
     prefetched: Option<Prefetched>,
     /// The vendor has the call, and has not answered.
     pub is_unanswered: bool,
+    /// How long after the grant the call has reached the vendor, if that is known.
+    arrived_within: Option<Duration>,
 }
 
 impl Ticket {
@@ -60,12 +62,20 @@ impl Ticket {
             permit: None,
             prefetched: None,
             is_unanswered: false,
+            arrived_within: None,
         })
     }
 
     pub fn is_usable(&self) -> bool {
         self.permit.as_ref().is_some_and(Permit::is_usable)
             || self.prefetched.as_ref().is_some_and(|permit| permit.ensure_usable().is_ok())
+    }
+
+    /// The call leaves now. Nobody knows when the vendor counts one whose upload takes time.
+    pub fn sent(&mut self, call: &Call) {
+        self.is_unanswered = true;
+        let age = self.permit.as_ref().filter(|_| call.upload.is_small()).map(Permit::age);
+        self.arrived_within = age.map(|age| age + self.upstream.context.settings.dispatch_tolerance);
     }
 
     pub fn holds_slots(&self) -> bool {
@@ -90,7 +100,13 @@ impl Ticket {
     pub fn give_back(mut self) {
         if let Some(permit) = self.permit.take() {
             self.without_amounts(permit.release().outcome(Outcome::Unknown).cost(0)).detach();
+        } else {
+            debug!(permit = self.id, "a share of a permit was not used, and stays spent");
         }
+    }
+
+    fn release(&self, permit: Permit, outcome: Outcome) -> Release {
+        self.arrived_within.into_iter().fold(permit.release().outcome(outcome), Release::arrived_within)
     }
 
     fn without_amounts(&self, release: Release) -> Release {
@@ -100,7 +116,7 @@ impl Ticket {
     /// Releases the permit in the background. `complete` adds what only the caller knows.
     pub fn end(mut self, outcome: Outcome, complete: impl FnOnce(Release) -> Release) {
         if let Some(permit) = self.permit.take() {
-            complete(permit.release().outcome(outcome)).detach();
+            complete(self.release(permit, outcome)).detach();
         }
     }
 
@@ -127,7 +143,7 @@ impl Ticket {
         let report = self.report(observation);
         let is_left_to_its_lease = self.is_left_to_its_lease();
         if let Some(permit) = self.permit.take_if(|_| !is_left_to_its_lease) {
-            let release = permit.release().outcome(observation.outcome()).deadline(REPORT_DEADLINE);
+            let release = self.release(permit, observation.outcome()).deadline(REPORT_DEADLINE);
             let Observation::Answered(answer) = observation else {
                 return release.send().await.ok()?.understood;
             };

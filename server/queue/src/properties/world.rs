@@ -68,7 +68,8 @@ impl World {
                     let result = Some(result).filter(|_| is_coalesced && at % 3 > 0);
                     // It may have run out.
                     let answer = None;
-                    let release = Release { permit, outcome, cost, amounts, answer, result };
+                    let release =
+                        Release { permit, outcome, cost, amounts, answer, result, arrived_within: None };
                     let _ = self.apply(Command::Release(release));
                 }
             }
@@ -143,6 +144,7 @@ impl World {
                 amounts: BTreeMap::new(),
                 answer: None,
                 result: None,
+                arrived_within: None,
             }));
         }
         self.pass_time(self.now.monotonic + Nanos::from_secs(1_000));

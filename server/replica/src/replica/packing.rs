@@ -163,9 +163,16 @@ impl<C> Replica<C> {
     }
 
     /// Sends the limiter's answer to the caller of a command.
-    pub(super) fn send_answer(&mut self, call: OpenCall<C>, answer: Box<CommandResult>, about: About) {
+    pub(super) fn send_answer(&mut self, call: OpenCall<C>, mut answer: Box<CommandResult>, about: About) {
         if let Some(leadership) = &mut self.leadership {
             leadership.waiters.forget(&call);
+            if let (Ok(CommandOutcome::Denied(denial)), About::Acquire(acquire)) = (&mut *answer, &about) {
+                denial.waiting_ahead = leadership.waiters.queue.waiting_ahead(
+                    acquire,
+                    denial.alternative,
+                    self.machine.limiter(),
+                );
+            }
         }
         let result = Ok(Reply::Command { result: answer, waited: call.waited });
         self.effects.push(Effect::Reply { caller: call.caller, result, about });

@@ -37,6 +37,7 @@ fn found(permit: PermitId) -> Call {
         amounts,
         answer: None,
         result: Some(result),
+        arrived_within: None,
     }))
 }
 

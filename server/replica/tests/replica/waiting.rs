@@ -75,6 +75,21 @@ fn a_released_slot_goes_to_the_first_who_waits_at_once() {
 }
 
 #[test]
+fn a_denial_counts_those_who_wait_and_would_go_first() {
+    let mut cluster = Cluster::found(1, 3);
+    let leader = define(&mut cluster, bucket(1, Nanos::from_secs(3_600)));
+    granted(&cluster.ask(acquire("")));
+    let urgent = |call| with(call, |acquire| acquire.priority = Priority::High);
+    let of_another = |call| with(call, |acquire| acquire.consumer = Label::new("another").unwrap());
+    for call in [waiting("a", MINUTE_MS), waiting("b", MINUTE_MS), urgent(waiting("c", MINUTE_MS))] {
+        cluster.call(leader, call);
+    }
+    cluster.run(100);
+    let calls = [acquire(""), waiting("d", 10), urgent(acquire("")), of_another(acquire(""))];
+    assert_eq!(calls.map(|call| denial(Some(&cluster.ask(call))).0.waiting_ahead), [2, 2, 1, 0]);
+}
+
+#[test]
 fn a_slot_that_is_released_with_a_refusal_goes_to_a_call_that_is_not_refused() {
     with_seeds(|seed| {
         let mut cluster = Cluster::found(seed, 3);

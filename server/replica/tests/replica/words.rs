@@ -73,6 +73,7 @@ pub fn release(permit: PermitId) -> Call {
         amounts: Default::default(),
         answer: None,
         result: None,
+        arrived_within: None,
     }))
 }
 

@@ -124,6 +124,7 @@ fn denied(denial: Denial) -> v1::DeniedPermit {
         limit: denial.limit.map(|limit| limit.to_string()).unwrap_or_default(),
         exhausted: denial.exhausted.into_iter().map(exhausted).collect(),
         retry_after: denial.retry_after.map(duration),
+        waiting_ahead: denial.waiting_ahead,
         ..v1::DeniedPermit::default()
     };
     let reason = match denial.reason {

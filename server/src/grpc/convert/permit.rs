@@ -3,7 +3,9 @@
 use std::fmt::Write;
 
 use tollgate_definitions::message::{Fields, Invalid};
-use tollgate_limiter::{CallOutcome, Command, CommandError, MAX_AMOUNT, PermitId, Release, Renew};
+use tollgate_limiter::{
+    CallOutcome, Command, CommandError, MAX_AMOUNT, Nanos, PermitId, Release, Renew, Resource,
+};
 use tollgate_proto::v1;
 use tollgate_replica::call::Call;
 use tollgate_vendors::feedback::{FeedbackContext, InterpretedFeedback, interpret};
@@ -61,6 +63,11 @@ pub fn release(
     let cost = request.cost.map(|cost| fields.within("cost", cost, 0..=MAX_AMOUNT));
     let result = coalesce::result(&mut fields, &request);
     let amounts = amounts(&mut fields, &request.amounts);
+    let arrived_within = fields.span_within(
+        "arrived_within",
+        request.arrived_within,
+        Nanos::ZERO..=Resource::MAX_DISPATCH_TOLERANCE,
+    );
     if let Some(feedback) = &request.feedback {
         feedback::check(&mut fields, feedback, given, context.presets);
     }
@@ -74,7 +81,8 @@ pub fn release(
     // have none.
     let has_answer = response.is_some() || outcome == CallOutcome::Throttled;
     let answer = has_answer.then(|| Box::new(answer));
-    let command = Command::Release(Release { permit, outcome, cost, amounts, answer, result });
+    let command =
+        Command::Release(Release { permit, outcome, cost, amounts, answer, result, arrived_within });
     Ok((command.into(), response))
 }
 

@@ -206,6 +206,7 @@ pub(crate) fn by_cost(call: &Call) -> Played {
             retry_after: Some(Nanos::from_millis(1500)),
             reason: DenialReason::LimitExhausted,
             alternative: 0,
+            waiting_ahead: 0,
         })),
         _ => Err(CommandError::ResourceNotFound),
     };

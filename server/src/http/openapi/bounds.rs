@@ -71,6 +71,7 @@ const BOUNDS: &[(&str, Bounds)] = &[
     ("ReleasePermitRequest.amounts", DIMENSIONS),
     ("ReleasePermitRequest.amounts[]", AMOUNT_OR_ZERO),
     ("ReleasePermitRequest.result", length(0, ResultBytes::MAX)),
+    ("ReleasePermitRequest.arrived_within", duration(Nanos::ZERO, Resource::MAX_DISPATCH_TOLERANCE)),
     ("ReleasePermitRequest.result_ttl", duration(CallResult::TTL_MIN, CallResult::TTL_MAX)),
     ("VendorFeedback.body", length(0, BODY_BYTES_MAX)),
     ("ReportFeedbackRequest.operation", LABEL),

@@ -184,6 +184,7 @@ pub fn denied() -> CommandResult {
         retry_after: Some(Nanos::from_secs(1)),
         reason: DenialReason::LimitExhausted,
         alternative: 0,
+        waiting_ahead: 0,
     }))
 }
 
@@ -195,7 +196,15 @@ pub fn release(permit: u64) -> Command {
 /// The permit ends, and this came of it.
 pub fn release_as(permit: u64, outcome: CallOutcome, cost: Option<u64>) -> Command {
     let (permit, amounts) = (PermitId(permit), Default::default());
-    Command::Release(Release { permit, outcome, cost, amounts, answer: None, result: None })
+    Command::Release(Release {
+        permit,
+        outcome,
+        cost,
+        amounts,
+        answer: None,
+        result: None,
+        arrived_within: None,
+    })
 }
 
 /// The answer to a release.

@@ -411,5 +411,6 @@ fn end_of(permit: PermitId) -> Release {
         amounts: BTreeMap::new(),
         answer: None,
         result: None,
+        arrived_within: None,
     }
 }

@@ -95,7 +95,15 @@ fn results_are_left_for_others() {
         let Ok(CommandOutcome::Granted(grant)) = &answers[0] else { return false };
         let (permit, outcome) = (grant.permit, CallOutcome::Ok);
         let result = Some(CallResult { bytes: ResultBytes::new(&[7; ResultBytes::MAX]).unwrap(), ttl });
-        let release = Release { permit, outcome, cost: None, amounts: BTreeMap::new(), answer: None, result };
+        let release = Release {
+            permit,
+            outcome,
+            cost: None,
+            amounts: BTreeMap::new(),
+            answer: None,
+            result,
+            arrived_within: None,
+        };
         fleet.limiter.apply(fleet.stamp, &[Command::Release(release)], &mut answers);
         true
     };

@@ -51,10 +51,17 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> + Clone {
 pub(super) fn permit_command() -> impl Strategy<Value = Command> + Clone {
     let renew =
         (permit(), option::of(lease())).prop_map(|(permit, lease)| Command::Renew(Renew { permit, lease }));
-    let release = (permit(), outcome(), option::of(0u64..9), amounts(), option::weighted(0.2, answer()))
-        .prop_map(|(permit, outcome, cost, amounts, answer)| {
+    let release = (
+        permit(),
+        outcome(),
+        option::of(0u64..9),
+        amounts(),
+        option::weighted(0.2, answer()),
+        option::weighted(0.3, (0u64..2_000).prop_map(Nanos::from_millis)),
+    )
+        .prop_map(|(permit, outcome, cost, amounts, answer, arrived_within)| {
             let answer = answer.map(Box::new);
-            Command::Release(Release { permit, outcome, cost, amounts, answer, result: None })
+            Command::Release(Release { permit, outcome, cost, amounts, answer, result: None, arrived_within })
         });
     let give_back = permit().prop_map(Command::GiveBack);
     prop_oneof![

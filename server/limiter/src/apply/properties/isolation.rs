@@ -56,6 +56,7 @@ fn command(tenant: TokenId, permits: &[PermitId], deed: &Deed) -> Option<Command
             amounts: Default::default(),
             answer: None,
             result: None,
+            arrived_within: None,
         }),
     })
 }

@@ -136,8 +136,9 @@ prop_compose! {
             1 => Just(vec![0; ResultBytes::MAX + 1]),
         ]),
         result_ttl in seldom_a_duration(),
+        arrived_within in seldom_a_duration(),
     ) -> v1::ReleasePermitRequest {
-        v1::ReleasePermitRequest { permit_id, outcome, cost, amounts, feedback, result, result_ttl }
+        v1::ReleasePermitRequest { permit_id, outcome, cost, amounts, feedback, result, result_ttl, arrived_within }
     }
 }
 

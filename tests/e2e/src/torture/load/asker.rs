@@ -105,8 +105,15 @@ impl Asker {
 
     /// Ends a permit.
     pub async fn release(&self, permit: PermitId, outcome: CallOutcome) {
-        let release =
-            Release { permit, outcome, cost: None, amounts: Default::default(), answer: None, result: None };
+        let release = Release {
+            permit,
+            outcome,
+            cost: None,
+            amounts: Default::default(),
+            answer: None,
+            result: None,
+            arrived_within: None,
+        };
         let invoked = self.invoke(Command::Release(release));
         let outcome = match outcome {
             CallOutcome::NotSent => v1::Outcome::NotSent,
@@ -229,6 +236,7 @@ fn denied(denial: &Denial) -> tollgate_limiter::Denial {
             _ => Reason::LimitExhausted,
         },
         alternative: 0,
+        waiting_ahead: 0,
     }
 }
 
