@@ -96,7 +96,8 @@ def test_nothing_that_typescript_programs_use_is_gone(typescript, released, tmp_
     (check / "check.ts").write_text("\n".join(comparison(check / "was")))
     for example in released.parent.glob("examples/*.mjs"):
         shutil.copy(example, check)
-    compiled = subprocess.run(["npx", "tsc", "--project", "."], cwd=typescript, capture_output=True, text=True)
+    shutil.copy(typescript / "tsconfig.json", check)
+    compiled = subprocess.run(["npx", "tsc", "--project", check], cwd=typescript, capture_output=True, text=True)
     assert compiled.returncode == 0, compiled.stdout
 
 
