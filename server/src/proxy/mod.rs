@@ -2,6 +2,7 @@
 
 mod flags;
 mod services;
+mod settings;
 
 use std::{
     net::{SocketAddr, TcpListener},
