@@ -4,6 +4,7 @@ import os
 
 import pytest
 import yaml
+from cloudcoil.models.prometheus_operator.v1 import ServiceMonitor
 from kubernetes_validate import validate
 
 from chart import CHART, Json, helm, needs_helm, only, render
@@ -44,7 +45,10 @@ def test_kubernetes_accepts_the_objects(name: str) -> None:
     lint = helm("lint", "--strict", values=VALUES[name])
     assert lint.returncode == 0, lint.stdout
     for document in render(VALUES[name]):
-        if document["kind"] != "ServiceMonitor":
+        if document["kind"] == "ServiceMonitor":
+            # The model refuses wrong values, and drops unknown fields.
+            assert ServiceMonitor.model_validate(document).model_dump(by_alias=True, exclude_unset=True) == document
+        else:
             for version in ("1.28", "1.36"):
                 validate(document, version, strict=True)
 
@@ -65,6 +69,13 @@ def test_wrong_values_are_named(values: Json, message: str) -> None:
     result = helm("template", "acme", values=values)
     assert result.returncode != 0
     assert message in result.stderr
+
+
+@pytest.mark.parametrize("release", ["1st", "acme.eu", "x" * 44])
+def test_a_name_that_kubernetes_would_refuse_installs_nothing(release: str) -> None:
+    result = helm("template", release, values={})
+    assert result.returncode != 0
+    assert "the release's name" in result.stderr
 
 
 def test_scaling_changes_only_the_number_of_replicas() -> None:

@@ -2,6 +2,7 @@
 {{- define "tollgate.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-tollgate" .Release.Name) (contains "tollgate" .Release.Name) -}}
 {{- if gt (len $name) 52 }}{{ fail "the release's name is too long: use at most 43 characters" }}{{ end -}}
+{{- if not (regexMatch "^[a-z][^.]*$" $name) }}{{ fail "the release's name must begin with a letter and have no dot, because Services are named after it" }}{{ end -}}
 {{- $name -}}
 {{- end }}
 
