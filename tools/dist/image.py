@@ -48,7 +48,8 @@ def root_files(release: Release) -> dict[str, File]:
         "etc/ssl/certs/ca-certificates.crt": File(Path(certifi.where()).read_bytes()),
         "etc/passwd": File(f"tollgate:x:{USER}:{USER}::/var/lib/tollgate:/nonexistent\n".encode()),
         "etc/group": File(f"tollgate:x:{USER}:\n".encode()),
-        "var/lib/tollgate": File(None, 0o700, USER),
+        # A new volume gets this mode, but a tmpfs belongs to root, and `--user` may name anybody. The node's files are private.
+        "var/lib/tollgate": File(None, 0o1777, USER),
         "usr/share/doc/tollgate/examples/resources.toml": File.read("deploy/resources.example.toml"),
         "usr/share/doc/tollgate/CERTIFICATES": File(f"{roots_notice}https://mozilla.org/MPL/2.0/\n".encode()),
         **release.licenses("usr/share/doc/tollgate/"),
