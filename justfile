@@ -35,7 +35,7 @@ e2e *ARGS:
     TOLLGATE_E2E_LONG=1 TOLLGATE="$PWD/target/production/tollgate" TOLLGATE_CREW="$PWD/target/production/crew" \
         cargo test --workspace --test vendor -- --nocapture --test-threads 1 {{ ARGS }}
 
-# Builds a static Linux binary, and packs it into target/dist: archive, Debian package, wheel and OCI image (`--help`)
+# Builds a static Linux binary with musl, and packs it into target/dist: archive, Debian package, wheel and OCI image (`--help`)
 dist *ARGS:
     tools/dist/run {{ ARGS }}
 

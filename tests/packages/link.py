@@ -1,7 +1,7 @@
-"""Links a static binary from the libraries that `cargo test --workspace` has compiled: link.py OUTPUT.
+"""Links a stand-in for the binary of `just dist` from what `cargo test --workspace` has compiled: link.py OUTPUT.
 
-It uses the flags of `just dist`. `cargo rustc` cannot do this: it builds one package, so its features differ, and it would
-compile all dependencies again.
+It has this machine's C library instead of musl, which would need a second build. A static glibc resolves names from 2.34 on.
+`cargo rustc` cannot do this: it builds one package, so its features differ, and it would compile all dependencies again.
 """
 
 import json

@@ -1,7 +1,10 @@
 """Each package, installed as a user would install it, starts a node that grants a permit."""
 
 import configparser
+import ctypes
 import os
+import platform
+import random
 import shlex
 import shutil
 import socket
@@ -51,7 +54,7 @@ def test_the_checksums_cover_all_packages() -> None:
 def test_the_archive(tmp_path: Path, home: dict[str, str]) -> None:
     run("tar", "--extract", "--file", package("*.tar.gz"), "--strip-components=1", cwd=tmp_path)
     assert (tmp_path / "LICENSE").read_text() == (ROOT / "LICENSE").read_text()
-    assert "mimalloc" in (tmp_path / "THIRD-PARTY").read_text()
+    assert all(name in (tmp_path / "THIRD-PARTY").read_text() for name in ("mimalloc", "Rich Felker"))
     grants_a_permit([tmp_path / "tollgate", "server"], [tmp_path / "tollgate"], home)
 
 
@@ -103,11 +106,9 @@ def test_the_image_serves_and_resolves_names(image: Image, network: Network, scr
     (path,) = image.config["Volumes"]
     data = Mount(volume(scratch / "data", user, user, 0o700), path, read_only=False)
     (scratch / "hosts").write_text("127.0.0.1 in-hosts\n")
-    # The static C library must ignore the modules that a machine names here.
-    (scratch / "nsswitch.conf").write_text("hosts: mdns4_minimal [UNAVAIL=return] files dns\n")
     network.resolv_conf(scratch / "resolv.conf", "acme.example")
     network.names["in-dns.acme.example"] = ["127.0.0.1"]
-    files = [Mount(scratch / name, f"/etc/{name}") for name in ("hosts", "nsswitch.conf", "resolv.conf")]
+    files = [Mount(scratch / name, f"/etc/{name}") for name in ("hosts", "resolv.conf")]
 
     with running(*image.command([data], {}), *image.config["Cmd"]) as node:
         wait_until_ready(node)
@@ -116,6 +117,14 @@ def test_the_image_serves_and_resolves_names(image: Image, network: Network, scr
         assert acquire(*image.command(files, {}), nodes="in-dns:7600") == 8
         assert (data.source / "identity.toml").stat().st_uid == user
         assert terminate(node) == 0
+
+
+def test_the_image_serves_on_a_volume_of_another_user(image: Image, scratch: Path) -> None:
+    # As runc mounts a tmpfs: root's, with the mode of the image's directory.
+    (path,) = image.config["Volumes"]
+    data = Mount(volume(scratch / "data", 0, 0, (image.root / path.lstrip("/")).stat().st_mode), path, read_only=False)
+    grants_a_permit([*image.command([data], {}), *image.config["Cmd"], "--drain=0s"], [os.environ["STATIC"]], {})
+    assert not [file for file in data.source.rglob("*") if file.stat().st_mode & 0o077]
 
 
 def test_the_image_trusts_public_authorities(image: Image, scratch: Path) -> None:
@@ -152,6 +161,35 @@ def test_only_static_binaries_are_packed() -> None:
         binary.machine_of_static(Path("/bin/sh").read_bytes())
     with pytest.raises(ValueError, match="not a Linux program"):
         binary.machine_of_static(b"#!/bin/sh\n")
+
+
+def test_our_memcpy_copies_every_size_and_nothing_beside_it(tmp_path: Path) -> None:
+    run("cc", "-shared", "-o", tmp_path / "memcpy.so", *binary.MEMCPY)
+    memcpy = ctypes.CDLL(str(tmp_path / "memcpy.so"))["__wrap_memcpy"]
+    memcpy.argtypes, memcpy.restype = [ctypes.c_void_p, ctypes.c_char_p, ctypes.c_size_t], ctypes.c_void_p
+    source = bytes(random.Random(0).choices(range(1, 256), k=2200))
+    for size in range(2100):
+        margin = 32 + size % 7
+        buffer = ctypes.create_string_buffer(margin + size + margin)
+        to = ctypes.addressof(buffer) + margin
+        assert memcpy(to, source, size) == to
+        assert buffer.raw == bytes(margin) + source[:size] + bytes(margin)
+
+
+def test_a_build_names_the_missing_tool_and_its_cure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def install(name: str, script: str) -> None:
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+
+    machine = platform.machine()
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.delenv(f"CC_{machine}_unknown_linux_musl", raising=False)
+    install("rustc", f"echo {tmp_path}/no-such-target")
+    with pytest.raises(ValueError, match="install the package musl-tools"):
+        binary.build(machine, "dev", None)
+    install("musl-gcc", "")
+    with pytest.raises(ValueError, match=f"rustup target add {machine}-unknown-linux-musl"):
+        binary.build(machine, "dev", None)
 
 
 def test_libraries_carry_the_licence_that_they_name() -> None:

@@ -1,4 +1,4 @@
-"""Builds a static binary for this machine's processor, and packs it as an archive, a Debian package, a wheel and an OCI image.
+"""Builds a static binary with musl, and packs it as an archive, a Debian package, a wheel and an OCI image.
 
 The same binary, commit and version of certifi give the same bytes. SOURCE_DATE_EPOCH replaces the commit's time.
 """
@@ -23,7 +23,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="just dist", description=__doc__)
     source = parser.add_mutually_exclusive_group()
     source.add_argument("--profile", default="production", help="Cargo's profile (default: production)")
-    source.add_argument("--binary", type=Path, help="pack this static binary instead of building one")
+    source.add_argument("--binary", type=Path, help="pack this static musl binary instead of building one")
+    parser.add_argument("--machine", choices=ARCHITECTURES, default=platform.machine(), help="default: this machine's processor")
     parser.add_argument("--target-dir", type=Path, help="where Cargo builds")
     parser.add_argument("--out", type=Path, default=ROOT / "target/dist", help="where the packages go (default: target/dist)")
     parser.add_argument("--compression", type=int, choices=range(10), default=9, metavar="0-9", help="gzip's level (default: 9)")
@@ -32,7 +33,7 @@ def main() -> None:
         sys.exit(f"packages are built on Linux, for {' or '.join(ARCHITECTURES)}: elsewhere, use `cargo install`")
 
     try:
-        program = (options.binary or binary.build(options.profile, options.target_dir)).read_bytes()
+        program = (options.binary or binary.build(options.machine, options.profile, options.target_dir)).read_bytes()
         machine = binary.machine_of_static(program)
         version, third_parties = notices.collect(machine)
         release = Release(version, machine, program, third_parties, timestamp(), options.compression)

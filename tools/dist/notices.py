@@ -1,13 +1,13 @@
 """The licences of what is linked into the binary. Most of them require that every copy includes their text."""
 
 import json
-import platform
 import re
 import subprocess
 from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
+from binary import target_of
 from release import ROOT
 
 LICENSE_FILE = re.compile(r"licen[sc]e|copying|copyright|notice|unlicense", re.IGNORECASE)
@@ -15,22 +15,13 @@ INTRODUCTION = """\
 Tollgate's binary contains the software below.
 
 Rust's standard library: copyright The Rust Project Developers, under Apache-2.0 or MIT. See LICENSE.
+LLVM's libunwind: under Apache-2.0 with the LLVM exception.
 """
-GLIBC = """\
-The GNU C Library {version}, linked statically: copyright Free Software Foundation, Inc. and others, under LGPL-2.1-or-later,
-whose text follows. Its source is at https://sourceware.org/glibc/. You may change the library and link Tollgate with
-your version: run `just dist` in Tollgate's source.
-
-"""
-MUSL = "musl, linked statically: copyright Rich Felker and others, under the MIT licence, whose text is below.\n"
 
 
 def collect(machine: str) -> tuple[str, str]:
     """Tollgate's version, and the text of the file THIRD-PARTY."""
-    library, library_version = platform.libc_ver()
-    is_glibc = library == "glibc"
-    target = f"{machine}-unknown-linux-{'gnu' if is_glibc else 'musl'}"
-    command = ["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"]
+    command = ["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target_of(machine)}"]
     metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
     server = next(package for package in metadata["packages"] if package["name"] == "tollgate-server")
 
@@ -38,8 +29,7 @@ def collect(machine: str) -> tuple[str, str]:
     for crate in dependencies(metadata, server["id"]):
         for text in license_texts(crate):
             crates_by_text[text].append(f"{crate['name']} {crate['version']} ({crate['license']})")
-    glibc = GLIBC.format(version=library_version) + (ROOT / "tools/dist/licenses/LGPL-2.1").read_text()
-    sections = [INTRODUCTION, glibc if is_glibc else MUSL]
+    sections = [INTRODUCTION, (ROOT / "tools/dist/musl-license").read_text(encoding="utf-8")]
     sections += ["\n".join([*crates, "", text, ""]) for text, crates in crates_by_text.items()]
     return server["version"], f"\n{'=' * 80}\n\n".join(sections)
 
