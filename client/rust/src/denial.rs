@@ -29,8 +29,8 @@ pub struct Denial {
     pub retry_after: Option<Duration>,
     /// How long the request waited for its turn at the server; 0 when it was decided at once.
     pub waited: Duration,
-    /// How many requests with the same consumer and priority wait for the same limits. They go first, and `retry_after` does not
-    /// count them.
+    /// How many requests with the same consumer and priority wait for the same limits, but no more than `limit` can serve while they
+    /// wait. They go first, and `retry_after` does not count them.
     pub waiting_ahead: u32,
 }
 

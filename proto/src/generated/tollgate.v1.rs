@@ -255,8 +255,8 @@ pub struct DeniedPermit {
     /// Absent: all calls with the `paused_key` are affected, or all calls to the resource.
     #[prost(message, optional, boxed, tag = "12")]
     pub calls: ::core::option::Option<::prost::alloc::boxed::Box<CallScope>>,
-    /// How many requests with the same consumer and priority are waiting for the same limits. They go first, and
-    /// `retry_after` does not count them. 0 with a `coalesce_key`.
+    /// How many requests with the same consumer and priority are waiting for the same limits, but no more than `limit`
+    /// can serve while they wait. They go first, and `retry_after` does not count them. 0 with a `coalesce_key`.
     #[prost(uint32, tag = "13")]
     pub waiting_ahead: u32,
 }
@@ -469,9 +469,9 @@ pub struct ReleasePermitRequest {
     #[prost(message, optional, tag = "9")]
     pub result_ttl: ::core::option::Option<::prost_types::Duration>,
     /// How long after its grant the call had reached the vendor, at the latest: 0 to 1 hour. If the vendor has answered,
-    /// windows count the call from then, so slow responses waste less of them. State it only if you know when the request
-    /// left, and add time for the network. Default: the time until this release, or `Resource.dispatch_tolerance` if that
-    /// is shorter.
+    /// windows count the call from then, so slow responses waste less of them. Count from when you sent the request for
+    /// the permit, plus `waited`, and add time for the network. The field can only make a call count earlier: it has no
+    /// effect beyond this release or `Resource.dispatch_tolerance`, or if the permit was replayed.
     #[prost(message, optional, tag = "10")]
     pub arrived_within: ::core::option::Option<::prost_types::Duration>,
 }

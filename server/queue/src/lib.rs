@@ -92,6 +92,7 @@ mod resource_queue;
 mod turns;
 mod waiter;
 mod waiter_counts;
+mod waiting_ahead;
 
 #[cfg(test)]
 mod properties;

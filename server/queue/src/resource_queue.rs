@@ -119,9 +119,9 @@ impl ResourceQueue {
         self.flows.values().filter_map(|flow| Some((&*flow.key, flow.head()?)))
     }
 
-    /// How many wait in the flow of that key.
-    pub fn flow_length(&self, key: &FlowKey) -> usize {
-        self.by_key.get(key).and_then(|id| self.flows.get(id)).map_or(0, |flow| flow.members.len())
+    /// Who waits in the flow of that key.
+    pub fn members_of(&self, key: &FlowKey) -> Option<&BTreeSet<Arrival>> {
+        Some(&self.flows.get(self.by_key.get(key)?)?.members)
     }
 
     /// Adds a request to the flow of that key, or to a new flow named `fresh` if there is none. Returns the

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{Acquire, Label, Limiter, Nanos, Priority, ResourceName};
+use tollgate_limiter::{Label, Nanos, Priority, ResourceName};
 
-use super::{ConsumerWaiting, QueueTime, Waiting, WaitingByPriority, WaitingQueue, queue::flow_key};
+use super::{ConsumerWaiting, QueueTime, Waiting, WaitingByPriority, WaitingQueue};
 
 impl<C> WaitingQueue<C> {
     /// Counts of the waiters of a resource, without those that have no patience. Takes time in proportion to
@@ -24,18 +24,6 @@ impl<C> WaitingQueue<C> {
             oldest: oldest.get(consumer).copied().unwrap_or_default(),
         });
         Waiting { total: resource_queue.counts.total(), consumers: consumers.collect() }
-    }
-
-    /// How many waiters would be in one flow with the request at this alternative, and so go before it. None of those
-    /// with its coalesce key count: they need no permits of their own.
-    pub fn waiting_ahead(&self, acquire: &Acquire, alternative: u32, limiter: &Limiter) -> u32 {
-        let choice = acquire.choice(alternative).filter(|_| acquire.coalesce_key.is_none());
-        let Some(resource_queue) = choice.and_then(|choice| self.resource_queues.get(&choice.resource))
-        else {
-            return 0;
-        };
-        u32::try_from(resource_queue.flow_length(&flow_key(limiter, acquire, alternative)))
-            .unwrap_or(u32::MAX)
     }
 
     /// The waiters of each resource that has any, by resource name, without those that have no patience. Takes time in proportion

@@ -114,9 +114,9 @@ impl Permit {
         self.waited
     }
 
-    /// How long ago it was granted, at most.
-    pub fn age(&self) -> Duration {
-        self.granted_from.elapsed()
+    /// How long ago it was granted, at most. None if it was [replayed](Permit::replayed): the cluster does not say when.
+    pub fn age(&self) -> Option<Duration> {
+        (!self.replayed).then(|| self.granted_from.elapsed())
     }
 
     /// The name of the credential to call the vendor with; empty when the resource lists none.

@@ -174,6 +174,14 @@ async fn a_request_id_whose_permit_is_over_is_granted_anew() {
 }
 
 #[tokio::test]
+async fn a_replayed_permit_has_no_known_age() {
+    let node = Node::start().await;
+    node.on_acquire(|_, n| granted(GrantedPermit { replayed: n > 1, ..plain("p") }));
+    assert!(node.client().acquire("r").await.unwrap().age().is_some());
+    assert_eq!(node.client().acquire("r").await.unwrap().age(), None);
+}
+
+#[tokio::test]
 async fn a_batch_is_answered_in_order_and_each_for_itself() {
     let node = Node::start().await;
     node.on_acquire(|_, n| match n {

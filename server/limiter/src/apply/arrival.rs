@@ -24,7 +24,7 @@ impl Limiter {
             && let Some(state) = self.resources.get_mut(&permit.resource)
         {
             note_served(state, permit, None, (self.rules, ends));
-            note_release(state, permit, &Release::with(id, CallOutcome::Ok), (self.rules, ends));
+            note_release(state, permit, CallOutcome::Ok, None, (self.rules, ends));
         }
         // A permit that has ended needs no release.
         let _ = self.release(&Release::with(id, CallOutcome::Unknown));
@@ -40,7 +40,8 @@ pub(super) fn was_answered(outcome: CallOutcome) -> bool {
 pub(super) fn note_release(
     state: &mut ResourceState,
     permit: &Permit,
-    &Release { outcome, arrived_within, .. }: &Release,
+    outcome: CallOutcome,
+    arrived_within: Option<Nanos>,
     (rules, now): (LogVersion, Stamp),
 ) {
     if rules < LogVersion::CALLS_COUNT_FROM_THEIR_END {

@@ -44,6 +44,7 @@ mod restore;
 mod spelling;
 mod teams;
 mod tokens;
+mod turnover;
 mod usage;
 mod vendor_block;
 mod vendor_figures;

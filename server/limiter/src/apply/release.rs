@@ -56,6 +56,9 @@ impl Limiter {
         self.last_entry.calls.extend(CallChange::released(state, &permit, weighed, release.outcome));
         self.counter_bytes.change(counted, state.counted());
         let Release { outcome, answer, .. } = release;
+        // A client that has missed the first answer counts from a later moment than the grant.
+        let arrived_within =
+            release.arrived_within.filter(|_| !self.request_ids.was_replayed(release.permit));
         let call = Call {
             key: &permit.key,
             permit: Some(release.permit),
@@ -63,7 +66,7 @@ impl Limiter {
             was_reported: permit.reported,
             rules: self.rules,
             granted: Some(&*permit),
-            arrived_within: release.arrived_within,
+            arrived_within,
             caller: CallLabels::with(&permit),
         };
         let newest = PermitId(self.permits_granted);
@@ -77,7 +80,7 @@ impl Limiter {
             state.conditions.note_trouble(release.permit);
         }
         let circuit_change = report::apply_feedback(state, &call, answer.as_deref(), newest, now);
-        arrival::note_release(state, &permit, release, (self.rules, now));
+        arrival::note_release(state, &permit, *outcome, arrived_within, (self.rules, now));
         if self.rules >= LogVersion::RELEASED_KEYS_ARE_REMEMBERED
             && !permit.key.is_empty()
             && !crate::seeded_bug!("released-keys-are-forgotten")

@@ -1,4 +1,4 @@
-//! When a turn can come at the earliest. This is a lower bound: it counts only waiting calls of the same consumer and priority,
+//! When a turn can come at the earliest. It errs on the early side: it counts only waiting calls of the same consumer and priority,
 //! so a call that it lets wait may still be refused in the end.
 
 use std::time::Duration;

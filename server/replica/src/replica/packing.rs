@@ -167,11 +167,8 @@ impl<C> Replica<C> {
         if let Some(leadership) = &mut self.leadership {
             leadership.waiters.forget(&call);
             if let (Ok(CommandOutcome::Denied(denial)), About::Acquire(acquire)) = (&mut *answer, &about) {
-                denial.waiting_ahead = leadership.waiters.queue.waiting_ahead(
-                    acquire,
-                    denial.alternative,
-                    self.machine.limiter(),
-                );
+                denial.waiting_ahead =
+                    leadership.waiters.queue.waiting_ahead(acquire, denial, self.machine.limiter());
             }
         }
         let result = Ok(Reply::Command { result: answer, waited: call.waited });

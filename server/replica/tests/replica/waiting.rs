@@ -77,7 +77,7 @@ fn a_released_slot_goes_to_the_first_who_waits_at_once() {
 #[test]
 fn a_denial_counts_those_who_wait_and_would_go_first() {
     let mut cluster = Cluster::found(1, 3);
-    let leader = define(&mut cluster, bucket(1, Nanos::from_secs(3_600)));
+    let leader = define(&mut cluster, bucket(1, Nanos::from_secs(20)));
     granted(&cluster.ask(acquire("")));
     let urgent = |call| with(call, |acquire| acquire.priority = Priority::High);
     let of_another = |call| with(call, |acquire| acquire.consumer = Label::new("another").unwrap());
@@ -87,6 +87,28 @@ fn a_denial_counts_those_who_wait_and_would_go_first() {
     cluster.run(100);
     let calls = [acquire(""), waiting("d", 10), urgent(acquire("")), of_another(acquire(""))];
     assert_eq!(calls.map(|call| denial(Some(&cluster.ask(call))).0.waiting_ahead), [2, 2, 1, 0]);
+}
+
+#[test]
+fn a_denial_does_not_count_those_whose_wait_ends_before_their_turn() {
+    let period = Nanos::from_secs(20);
+    let window = LimitKind::SlidingWindow(SlidingWindow { amount: 2, period, resolution: 100 });
+    for (resource, amount, expected) in
+        [(bucket(1, period), 1, [0, 1, 2, 10]), (with_limit("window", window), 2, [0, 2, 4, 10])]
+    {
+        let counted = [10_000, 30_000, 50_000, 10 * MINUTE_MS].map(|max_wait_ms| {
+            let mut cluster = Cluster::found(1, 3);
+            let leader = define(&mut cluster, resource.clone());
+            granted(&cluster.ask(with(acquire(""), |acquire| acquire.cost = amount)));
+            for number in 0..9 {
+                cluster.call(leader, waiting(&format!("r{number}"), max_wait_ms));
+            }
+            cluster.call(leader, waiting("patient", 10 * MINUTE_MS));
+            cluster.run(100);
+            denial(Some(&cluster.ask(acquire("")))).0.waiting_ahead
+        });
+        assert_eq!(counted, expected);
+    }
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl Ticket {
     /// The call leaves now. Nobody knows when the vendor counts one whose upload takes time.
     pub fn sent(&mut self, call: &Call) {
         self.is_unanswered = true;
-        let age = self.permit.as_ref().filter(|_| call.upload.is_small()).map(Permit::age);
+        let age = self.permit.as_ref().filter(|_| call.upload.is_small()).and_then(Permit::age);
         self.arrived_within = age.map(|age| age + self.upstream.context.settings.dispatch_tolerance);
     }
 

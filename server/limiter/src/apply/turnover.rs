@@ -1,0 +1,23 @@
+//! How much an exhausted limit can grant in a given time.
+
+use super::Limiter;
+use crate::model::{LimitName, Nanos, ResourceName};
+
+impl Limiter {
+    /// The most that the limit grants within `span` after it has room again. `None` for slots, which can end at any moment.
+    pub fn most_granted_within(
+        &self,
+        resource: &ResourceName,
+        limit: &LimitName,
+        span: Nanos,
+    ) -> Option<u64> {
+        let kind = &self.definition(resource)?.limits.iter().find(|known| known.name == *limit)?.kind;
+        let (amount, span, turnover) =
+            (u128::from(kind.amount()), u128::from(span.0), u128::from(kind.turnover()?.0));
+        let most = match kind.is_window() {
+            true => amount * (span.checked_div(turnover)? + 1),
+            false => (amount * span).checked_div(turnover)? + 1,
+        };
+        Some(u64::try_from(most).unwrap_or(u64::MAX))
+    }
+}

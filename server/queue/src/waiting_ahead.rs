@@ -1,0 +1,31 @@
+//! How many waiters would get their turn before a request that was denied.
+
+use tollgate_limiter::{Acquire, Denial, Limiter};
+
+use super::{WaitingQueue, queue::flow_key};
+
+/// The patience of so many of its newest waiters stands for a whole flow, so that a denial takes little time.
+const SAMPLE: usize = 16;
+
+impl<C> WaitingQueue<C> {
+    /// Counts the waiters in the request's flow, but no more than the limit can serve while the least patient of them wait.
+    /// Waiters with the same coalesce key do not count, because they need no permits of their own.
+    pub fn waiting_ahead(&self, acquire: &Acquire, denial: &Denial, limiter: &Limiter) -> u32 {
+        let counted = || {
+            let choice = acquire.choice(denial.alternative).filter(|_| acquire.coalesce_key.is_none())?;
+            let resource_queue = self.resource_queues.get(&choice.resource)?;
+            let members = resource_queue.members_of(&flow_key(limiter, acquire, denial.alternative))?;
+            let newest =
+                members.iter().rev().take(SAMPLE).filter_map(|arrival| self.waiters.get(&arrival.id));
+            let patience =
+                newest.map(|parked| parked.waiter.patience).filter(|patience| !patience.is_zero()).min()?;
+            let waiting = members.len() as u64;
+            let Some(limit) = &denial.limit else { return Some(waiting) };
+            let first_turn = denial.retry_after.unwrap_or_default();
+            let most =
+                limiter.most_granted_within(&choice.resource, limit, patience.saturating_sub(first_turn));
+            Some(most.map_or(waiting, |most| if patience < first_turn { 0 } else { waiting.min(most) }))
+        };
+        counted().map_or(0, |count| u32::try_from(count).unwrap_or(u32::MAX))
+    }
+}
