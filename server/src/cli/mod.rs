@@ -63,7 +63,7 @@ enum Command {
 /// ([`crate::threads`]).
 pub fn main() -> ExitCode {
     let cli = arguments::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    variables::warn_of_misspelt();
+    variables::warn_of_mistakes();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::new(format!("cannot start: {error}")).report(),

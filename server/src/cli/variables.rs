@@ -1,9 +1,9 @@
-//! Warns of environment variables that look like misspelt settings. They cannot be refused, because others use the prefix
-//! too: Kubernetes, for example, sets `TOLLGATE_PORT` for a service of that name.
+//! Warns of environment variables that look like settings, but have no effect. They cannot be refused, because others use the
+//! prefix too: Kubernetes, for example, sets `TOLLGATE_PORT` for a service of that name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
 use tollgate_definitions::nearest::misspelt;
 
 use super::Cli;
@@ -13,61 +13,82 @@ const PREFIX: &str = "TOLLGATE_";
 /// Secrets have no flags, and `acquire` sets the key for its command.
 const WITHOUT_FLAGS: [&str; 3] = ["TOLLGATE_TOKEN", "TOLLGATE_TRACES_HEADERS", "TOLLGATE_KEY"];
 
-pub fn warn_of_misspelt() {
+pub fn warn_of_mistakes() {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for (name, meant) in misspelt_among(names) {
-        eprintln!("warning: {name} is not a setting, and has no effect; did you mean {meant}?");
+    let names: BTreeSet<_> = names.filter(|name| name.to_ascii_uppercase().starts_with(PREFIX)).collect();
+    let command = std::env::args_os().nth(1).filter(|_| !names.is_empty());
+    for (name, meant) in command.iter().flat_map(|command| mistakes(&command.to_string_lossy(), &names)) {
+        eprintln!("warning: {name} has no effect here; did you mean {meant}?");
     }
 }
 
-/// Each with the setting that it resembles.
-fn misspelt_among(names: impl Iterator<Item = String>) -> Vec<(String, String)> {
-    let names: Vec<_> = names.filter(|name| name.to_ascii_uppercase().starts_with(PREFIX)).collect();
-    let settings = if names.is_empty() { BTreeSet::new() } else { settings() };
-    let meant = |name: &str| {
-        let known = settings.iter().filter_map(|setting| setting.strip_prefix(PREFIX));
-        misspelt(&name[PREFIX.len()..].to_ascii_uppercase(), known).map(|meant| format!("{PREFIX}{meant}"))
-    };
-    let unknown = names.into_iter().filter(|name| !settings.contains(name));
-    unknown.filter_map(|name| meant(&name).map(|meant| (name, meant))).collect()
-}
-
-/// The variables of all commands.
-fn settings() -> BTreeSet<String> {
-    let mut settings = BTreeSet::from(WITHOUT_FLAGS.map(str::to_owned));
+/// Each variable with the setting of the command that was probably meant, unless that is set too.
+fn mistakes(command: &str, names: &BTreeSet<String>) -> Vec<(String, String)> {
     let program = Cli::command();
-    let mut commands = vec![&program];
-    while let Some(command) = commands.pop() {
-        commands.extend(command.get_subcommands());
-        let variables = command.get_arguments().filter_map(|flag| flag.get_env()?.to_str());
-        settings.extend(variables.map(str::to_owned));
-    }
-    settings
+    let own = program.find_subcommand(command).map(settings).unwrap_or_default();
+    let spellings = own.iter().flat_map(|(setting, flag)| [(stem(setting), setting), (stem(flag), setting)]);
+    let spellings: BTreeMap<_, _> = spellings.collect();
+    let meant =
+        |name: &str| spellings.get(misspelt(&stem(name), spellings.keys().map(String::as_str))?).copied();
+    let unused = names.iter().filter(|name| !own.contains_key(*name));
+    let with_meant = unused.filter_map(|name| Some((name.clone(), meant(name)?.clone())));
+    with_meant.filter(|(_, meant)| !names.contains(meant)).collect()
+}
+
+/// What a variable and its flag have in common. Only some of the proxy's variables begin with `PROXY_`.
+fn stem(name: &str) -> String {
+    name.to_ascii_uppercase()
+        .replace('-', "_")
+        .trim_start_matches(PREFIX)
+        .trim_start_matches("PROXY_")
+        .to_owned()
+}
+
+/// The variables of a command and its subcommands, each with its flag.
+fn settings(command: &Command) -> BTreeMap<String, String> {
+    let flags =
+        command.get_arguments().filter_map(|flag| Some((flag.get_env()?.to_str()?, flag.get_long()?)));
+    let own = flags
+        .chain(WITHOUT_FLAGS.map(|name| (name, name)))
+        .map(|(name, flag)| (name.to_owned(), flag.to_owned()));
+    own.chain(command.get_subcommands().flat_map(settings)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn of(command: &str, names: &[&str]) -> Vec<(String, String)> {
+        mistakes(command, &names.iter().map(|name| (*name).to_owned()).collect())
+    }
+
     #[test]
-    fn a_misspelt_setting_is_named() {
-        for (name, meant) in [
-            ("TOLLGATE_REQUIRE_TOKEN", "TOLLGATE_REQUIRE_TOKENS"),
-            ("TOLLGATE_NODE", "TOLLGATE_NODES"),
-            ("TOLLGATE_DATADIR", "TOLLGATE_DATA_DIR"),
-            ("TOLLGATE_PROXY_MAXWAIT", "TOLLGATE_PROXY_MAX_WAIT"),
-            ("tollgate_token", "TOLLGATE_TOKEN"),
+    fn the_setting_that_was_meant_is_named() {
+        for (command, name, meant) in [
+            ("server", "TOLLGATE_REQUIRE_TOKEN", "TOLLGATE_REQUIRE_TOKENS"),
+            ("server", "TOLLGATE_DATADIR", "TOLLGATE_DATA_DIR"),
+            ("server", "TOLLGATE_LOG_LEVEL", "TOLLGATE_LOG"),
+            ("proxy", "TOLLGATE_REQUIRE_TOKENS", "TOLLGATE_PROXY_REQUIRE_TOKENS"),
+            ("proxy", "TOLLGATE_PROXY_MAXWAIT", "TOLLGATE_PROXY_MAX_WAIT"),
+            ("proxy", "TOLLGATE_PROXY_DRAIN", "TOLLGATE_DRAIN"),
+            ("resource", "TOLLGATE_NODE", "TOLLGATE_NODES"),
+            ("acquire", "tollgate_token", "TOLLGATE_TOKEN"),
         ] {
-            assert_eq!(misspelt_among([name.to_owned()].into_iter()), [(name.to_owned(), meant.to_owned())]);
+            assert_eq!(of(command, &[name]), [(name.to_owned(), meant.to_owned())]);
+            assert_eq!(of(command, &[name, meant]), []);
         }
     }
 
     #[test]
     fn settings_and_the_variables_of_others_are_not() {
-        let of_clients = ["NODES", "TOKEN_FILE", "CA", "CLIENT_CERTIFICATE", "CLIENT_KEY"];
+        let program = Cli::command();
         let of_others =
             ["PORT", "SERVICE_HOST", "PORT_7600_TCP", "PERMIT_ID", "SLOT_INDEX", "URL", "HOME", ""];
-        let names = of_clients.iter().chain(&of_others).map(|name| format!("{PREFIX}{name}"));
-        assert_eq!(misspelt_among(names.chain(settings())), []);
+        let names = settings(&program).into_keys().chain(of_others.map(|name| format!("{PREFIX}{name}")));
+        let commands: Vec<_> = program.get_subcommands().map(Command::get_name).collect();
+        let warnings = names.flat_map(|name| commands.iter().flat_map(move |command| of(command, &[&name])));
+        // A node and a proxy have some settings of the same name.
+        let others: BTreeSet<_> = warnings.filter(|(name, meant)| stem(name) != stem(meant)).collect();
+        assert_eq!(others, BTreeSet::new());
     }
 }
