@@ -40,6 +40,15 @@ def test_the_calls_ahead_count_towards_the_wait(rig):
     assert proxy.has_waiting(0)
 
 
+def test_a_call_waits_if_one_under_way_may_leave_the_window_in_time(rig):
+    proxy = rig.start('dispatch_tolerance = "5m"' + window("slow", 1, "20m"), "", "--max-wait=22m")
+    rig.hold_answers()
+    rig.later(proxy.call, "/first")
+    assert rig.has_calls(1)
+    with closing(proxy.send("/second")):
+        assert proxy.has_waiting(1)
+
+
 def test_the_calls_that_wait_in_other_proxies_count_too(rig):
     proxy, other = (rig.start(window("slow", 1, "20m"), "", "--max-wait=50m") for _ in range(2))
     proxy.call()

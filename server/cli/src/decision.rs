@@ -55,6 +55,9 @@ pub fn denied_text(denial: &DeniedPermit) -> String {
         None if denial.reason() == DenialReason::OthersWait => text += ": ask again later",
         None => text += " until an operator orders otherwise",
     }
+    if denial.waiting_ahead > 0 {
+        text += &format!(", behind {} waiting", thousands(denial.waiting_ahead));
+    }
     if denial.waited.is_some_and(|waited| waited != Default::default()) {
         text += &format!(" (it waited {})", duration::wire(denial.waited));
     }
@@ -154,6 +157,13 @@ mod tests {
     use tollgate_client::v1;
 
     use super::*;
+
+    #[test]
+    fn a_denial_says_how_many_wait_ahead() {
+        let denied = DeniedPermit { waiting_ahead: 1_200, ..Default::default() };
+        assert!(denied_text(&denied).contains("behind 1,200 waiting"));
+        assert_eq!(tollgate_presentation::json::denied(&denied)["waiting_ahead"], 1_200);
+    }
 
     #[test]
     fn a_pace_of_some_calls_names_them() {

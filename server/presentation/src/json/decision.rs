@@ -76,6 +76,7 @@ pub fn denied(denied: &DeniedPermit) -> Value {
         "pace": (reason == Paced).then(|| write(&*denied.pace.clone().unwrap_or_default())),
         "budget": (reason == BudgetExhausted && !denied.budget.is_empty()).then_some(&denied.budget),
         "retry_after_seconds": wire_seconds(denied.retry_after),
+        "waiting_ahead": denied.waiting_ahead,
         "exhausted": exhausted.collect::<Vec<_>>(),
     })
 }

@@ -73,13 +73,13 @@ async fn queue(call: &mut Call, denial: &Denial) -> Result<Coalesced, Refusal> {
     let earliest = outlook::earliest_turn(&call.definition, denial, place.ahead);
     if earliest.is_none_or(|earliest| earliest >= call.wait_left()) {
         upstream.waiters.refused(earliest.unwrap_or(Duration::MAX));
-        return Err(refuse(denial.clone(), earliest));
+        return Err(refuse(denial.clone(), earliest, "that is longer than this call may wait"));
     }
     let waiting = decide(call, request(call).wait_up_to(call.wait_left()).deadline(DECISION_TIME));
     match upstream.context.closing.run_until_cancelled(waiting).await {
         Some(Err(Error::Denied(denial))) => {
             let earliest = outlook::earliest_turn(&call.definition, &denial, 0);
-            Err(refuse(*denial, earliest))
+            Err(refuse(*denial, earliest, "this call has waited as long as it may"))
         }
         Some(decision) => Ok(decision?),
         None => Err(Refusal::unavailable("SHUTTING_DOWN", "this proxy is stopping; call again")),
@@ -87,12 +87,12 @@ async fn queue(call: &mut Call, denial: &Denial) -> Result<Coalesced, Refusal> {
 }
 
 /// The time to retry includes that of the calls that wait.
-fn refuse(mut denial: Denial, earliest: Option<Duration>) -> Refusal {
+fn refuse(mut denial: Denial, earliest: Option<Duration>, why: &str) -> Refusal {
     let Some(retry_after) = earliest.max(denial.retry_after) else {
         return Error::Denied(Box::new(denial)).into();
     };
     denial.retry_after = Some(retry_after);
-    Refusal::limited(format!("{denial}, which is longer than this call may wait"), retry_after)
+    Refusal::limited(format!("{denial}; {why}"), retry_after)
 }
 
 fn decide(call: &Call, request: Acquire) -> impl Future<Output = Result<Coalesced, Error>> + use<> {

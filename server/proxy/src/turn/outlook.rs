@@ -19,7 +19,7 @@ pub fn earliest_turn(definition: &Definition, denial: &Denial, ahead: u64) -> Op
     }
     let first = match denial.reason {
         DenialReason::OthersWait => Duration::ZERO,
-        _ => denial.retry_after?,
+        _ => denial.retry_after?.saturating_sub(tolerance(definition, &denial.limit)),
     };
     let is_one_counter = |limit: &&Limit| limit.scope() != Scope::Key || definition.0.keys.len() < 2;
     let limit =
@@ -33,6 +33,14 @@ pub fn earliest_turn(definition: &Definition, denial: &Denial, ahead: u64) -> Op
     let units = ahead.saturating_mul(cost).max(denial.waiting_ahead.into());
     let queue = limit.and_then(|limit| time_to_grant(limit, units));
     Some(first.saturating_add(queue.unwrap_or_default()))
+}
+
+/// How much sooner a limit can have room than its denial says: a window counts calls under way with their whole tolerance.
+fn tolerance(definition: &Definition, limit: &str) -> Duration {
+    let is_window = |limit: &Limit| matches!(limit.kind, Some(Kind::SlidingWindow(_) | Kind::FixedWindow(_)));
+    let tolerance =
+        definition.0.dispatch_tolerance.filter(|_| definition.limit(limit).is_some_and(is_window));
+    tolerance.and_then(|tolerance| tolerance.try_into().ok()).unwrap_or_default()
 }
 
 /// How long an exhausted limit needs for so many units, from the moment at which it has room again.
