@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::{io::AsyncWriteExt, net::TcpListener, time::Instant};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+    time::Instant,
+};
 use tollgate_client::{Answer, CALL_WAIT_DEFAULT, CallError, Client, Error, Limiter, v1::AddMemberRequest};
 use tonic::{Code, Status};
 
@@ -116,7 +120,13 @@ async fn another_service_is_no_node() {
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
-            let _ = connection.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n").await;
+            // As web servers do, it answers only after a request, and closes with nothing unread: that would reset the connection.
+            tokio::spawn(async move {
+                connection.read_u8().await?;
+                connection.write_all(b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n").await?;
+                connection.shutdown().await?;
+                connection.read_to_end(&mut Vec::new()).await
+            });
         }
     });
     let error = Client::connect([address]).unwrap().acquire("r").await.unwrap_err();
