@@ -90,15 +90,7 @@ impl Leader {
         self.now.stamp = self.now.stamp.after(Nanos::from_millis(1));
         let permit = self.held.take().expect("the slot is always held");
         let (outcome, cost) = (CallOutcome::Ok, None);
-        let release = Command::Release(Release {
-            permit,
-            outcome,
-            cost,
-            amounts: Default::default(),
-            answer: None,
-            result: None,
-            arrived_within: None,
-        });
+        let release = Command::Release(Release { cost, ..Release::with(permit, outcome) });
         let freed = self.limiter.freed_by(&release).expect("the permit holds the slot");
         self.apply(release);
         self.queue.freed(&freed, &self.limiter);

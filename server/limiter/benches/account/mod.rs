@@ -92,15 +92,7 @@ impl Requests {
 /// Ends a permit in order.
 pub fn release(permit: PermitId) -> Command {
     let outcome = CallOutcome::Ok;
-    Command::Release(Release {
-        permit,
-        outcome,
-        cost: None,
-        amounts: Default::default(),
-        answer: None,
-        result: None,
-        arrived_within: None,
-    })
+    Command::Release(Release::with(permit, outcome))
 }
 
 /// The permits among the answers.

@@ -47,15 +47,7 @@ impl Fleet {
     fn release(&mut self, permit: u64) -> CommandResult {
         let (permit, amounts) = (PermitId(permit), BTreeMap::new());
         let outcome = CallOutcome::Ok;
-        let release = Release {
-            permit,
-            outcome,
-            cost: None,
-            amounts,
-            answer: None,
-            result: None,
-            arrived_within: None,
-        };
+        let release = Release { amounts, ..Release::with(permit, outcome) };
         self.apply(&[Command::Release(release)]).remove(0)
     }
 }

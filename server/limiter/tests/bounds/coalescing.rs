@@ -40,15 +40,7 @@ impl Fleet {
         };
         let result = Some(CallResult { bytes: ResultBytes::new(bytes).unwrap(), ttl });
         let (outcome, amounts) = (CallOutcome::Ok, BTreeMap::new());
-        let release = Release {
-            permit: grant.permit,
-            outcome,
-            cost: None,
-            amounts,
-            answer: None,
-            result,
-            arrived_within: None,
-        };
+        let release = Release { amounts, result, ..Release::with(grant.permit, outcome) };
         assert!(self.apply(Command::Release(release)).is_ok());
     }
 

@@ -36,15 +36,7 @@ impl Account {
     fn release(&mut self, permit: u64) -> CommandResult {
         let outcome = CallOutcome::NotSent;
         let (permit, amounts) = (PermitId(permit), BTreeMap::new());
-        let release = Release {
-            permit,
-            outcome,
-            cost: None,
-            amounts,
-            answer: None,
-            result: None,
-            arrived_within: None,
-        };
+        let release = Release { amounts, ..Release::with(permit, outcome) };
         self.apply(&[Command::Release(release)]).remove(0)
     }
 }

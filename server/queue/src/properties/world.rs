@@ -68,8 +68,7 @@ impl World {
                     let result = Some(result).filter(|_| is_coalesced && at % 3 > 0);
                     // It may have run out.
                     let answer = None;
-                    let release =
-                        Release { permit, outcome, cost, amounts, answer, result, arrived_within: None };
+                    let release = Release { cost, amounts, answer, result, ..Release::with(permit, outcome) };
                     let _ = self.apply(Command::Release(release));
                 }
             }
@@ -137,15 +136,7 @@ impl World {
         self.take_turns();
         assert!(self.queue.is_clean(), "{:?}", self.queue);
         while let Some((permit, _)) = self.take_permit(0) {
-            let _ = self.apply(Command::Release(Release {
-                permit,
-                outcome: CallOutcome::Ok,
-                cost: None,
-                amounts: BTreeMap::new(),
-                answer: None,
-                result: None,
-                arrived_within: None,
-            }));
+            let _ = self.apply(Command::Release(Release::with(permit, CallOutcome::Ok)));
         }
         self.pass_time(self.now.monotonic + Nanos::from_secs(1_000));
         for resource in &self.resources {

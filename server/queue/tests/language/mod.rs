@@ -216,7 +216,7 @@ impl Script {
         for name in names(args)? {
             let permit = self.granted.remove(&name).ok_or_else(|| format!("{name} has no permit"))?;
             let (amounts, answer, result) = (amounts.clone(), answer.clone(), result.clone());
-            let release = Release { permit, outcome, cost, amounts, answer, result, arrived_within: None };
+            let release = Release { cost, amounts, answer, result, ..Release::with(permit, outcome) };
             self.apply(Change::Release(release))?.map_err(|rejection| rejection.to_string())?;
         }
         Ok(())

@@ -30,15 +30,7 @@ fn coalesced(call: Call) -> Call {
 fn found(permit: PermitId) -> Call {
     let result = CallResult { bytes: ResultBytes::new(FOUND).unwrap(), ttl: CallResult::TTL_MIN };
     let (outcome, amounts) = (CallOutcome::Ok, Default::default());
-    command(Command::Release(Release {
-        permit,
-        outcome,
-        cost: None,
-        amounts,
-        answer: None,
-        result: Some(result),
-        arrived_within: None,
-    }))
+    command(Command::Release(Release { amounts, result: Some(result), ..Release::with(permit, outcome) }))
 }
 
 fn invalidate() -> Call {

@@ -11,15 +11,7 @@ use crate::{cluster::Cluster, with_seeds, words::*};
 
 fn ended(permit: PermitId, outcome: CallOutcome, cost: Option<u64>) -> Call {
     let amounts = Default::default();
-    command(Command::Release(Release {
-        permit,
-        outcome,
-        cost,
-        amounts,
-        answer: None,
-        result: None,
-        arrived_within: None,
-    }))
+    command(Command::Release(Release { cost, amounts, ..Release::with(permit, outcome) }))
 }
 
 fn made_by(consumer: &str, cost: u64) -> Call {

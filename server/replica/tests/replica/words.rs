@@ -66,15 +66,7 @@ pub fn with(mut call: Call, change: impl FnOnce(&mut Acquire)) -> Call {
 }
 
 pub fn release(permit: PermitId) -> Call {
-    command(Command::Release(Release {
-        permit,
-        outcome: Default::default(),
-        cost: None,
-        amounts: Default::default(),
-        answer: None,
-        result: None,
-        arrived_within: None,
-    }))
+    command(Command::Release(Release::with(permit, Default::default())))
 }
 
 pub fn command(command: Command) -> Call {

@@ -196,15 +196,7 @@ pub fn release(permit: u64) -> Command {
 /// The permit ends, and this came of it.
 pub fn release_as(permit: u64, outcome: CallOutcome, cost: Option<u64>) -> Command {
     let (permit, amounts) = (PermitId(permit), Default::default());
-    Command::Release(Release {
-        permit,
-        outcome,
-        cost,
-        amounts,
-        answer: None,
-        result: None,
-        arrived_within: None,
-    })
+    Command::Release(Release { cost, amounts, ..Release::with(permit, outcome) })
 }
 
 /// The answer to a release.

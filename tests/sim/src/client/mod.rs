@@ -404,13 +404,5 @@ fn release(permit: PermitId) -> Command {
 }
 
 fn end_of(permit: PermitId) -> Release {
-    Release {
-        permit,
-        outcome: CallOutcome::Ok,
-        cost: None,
-        amounts: BTreeMap::new(),
-        answer: None,
-        result: None,
-        arrived_within: None,
-    }
+    Release::with(permit, CallOutcome::Ok)
 }

@@ -95,15 +95,7 @@ fn results_are_left_for_others() {
         let Ok(CommandOutcome::Granted(grant)) = &answers[0] else { return false };
         let (permit, outcome) = (grant.permit, CallOutcome::Ok);
         let result = Some(CallResult { bytes: ResultBytes::new(&[7; ResultBytes::MAX]).unwrap(), ttl });
-        let release = Release {
-            permit,
-            outcome,
-            cost: None,
-            amounts: BTreeMap::new(),
-            answer: None,
-            result,
-            arrived_within: None,
-        };
+        let release = Release { result, ..Release::with(permit, outcome) };
         fleet.limiter.apply(fleet.stamp, &[Command::Release(release)], &mut answers);
         true
     };

@@ -164,15 +164,7 @@ impl Model {
         let result = result.filter(|_| outcome != CallOutcome::NotSent);
         let bytes = |byte: u8| ResultBytes::new(&[byte]).unwrap();
         let reported = result.map(|(byte, ttl)| CallResult { bytes: bytes(byte), ttl });
-        let release = Release {
-            permit,
-            outcome,
-            cost: None,
-            amounts: BTreeMap::new(),
-            answer: None,
-            result: reported,
-            arrived_within: None,
-        };
+        let release = Release { result: reported, ..Release::with(permit, outcome) };
         if self.apply(Command::Release(release)).is_err() {
             return;
         }

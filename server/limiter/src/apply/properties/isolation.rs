@@ -49,15 +49,7 @@ fn command(tenant: TokenId, permits: &[PermitId], deed: &Deed) -> Option<Command
             ..Acquire::clone(acquire)
         }),
         Deed::Renew(place, lease) => Command::Renew(Renew { permit: permit(*place)?, lease: *lease }),
-        Deed::Release(place, outcome) => Command::Release(Release {
-            permit: permit(*place)?,
-            outcome: *outcome,
-            cost: None,
-            amounts: Default::default(),
-            answer: None,
-            result: None,
-            arrived_within: None,
-        }),
+        Deed::Release(place, outcome) => Command::Release(Release::with(permit(*place)?, *outcome)),
     })
 }
 
