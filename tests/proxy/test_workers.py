@@ -68,7 +68,7 @@ async def kill(cluster: Cluster, fleet: Fleet, vendor: HubSpot) -> None:
     """Kills each in the middle of a window's calls, when permits and answers are under way."""
 
     async def calls_of(windows: float) -> None:
-        while len(vendor.arrivals) + len(fleet.failures) < windows * AMOUNT:  # noqa: ASYNC110, because another thread counts
+        while len(vendor.window.arrivals) + len(fleet.failures) < windows * AMOUNT:  # noqa: ASYNC110, because another thread counts
             await asyncio.sleep(0.002)
 
     await calls_of(1)
@@ -103,7 +103,7 @@ def test_careless_workers_get_no_429_and_lose_no_answer(tmp_path: Path) -> None:
     assert fleet.repeated, "the proxy was killed while no call was under way"
     again = Counter(vendor.served) - Counter(names)
     assert again <= Counter(fleet.repeated)
-    lengths = window_lengths(vendor.arrivals)
+    lengths = window_lengths(vendor.window.arrivals)
     share = PERIOD_S / mean(lengths)
     print(f"\n{len(names)} calls, {share:.1%} of the rate; {len(fleet.repeated)} repeated, {again.total()} of them served twice")
     print("seconds for each window:", *(f"{length:.2f}" for length in lengths))

@@ -5,7 +5,8 @@ import base64
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from .vendor import TOKEN, Vendor, Window
+from .vendor import TOKEN, Vendor
+from .window import Window
 
 ISSUES = 7
 SEARCHES_PER_SECOND = 3
@@ -31,7 +32,7 @@ class GitHub(Vendor):
         ]
 
     async def limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if request.path.startswith("/search/") and not self.searches.admit():
+        if request.path.startswith("/search/") and not self.searches.admit(request):
             return self.refuse(request, {"message": "API rate limit exceeded"}, status=403)
         return await handler(request)
 

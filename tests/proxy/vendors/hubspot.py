@@ -2,12 +2,12 @@
 
 import asyncio
 import random
-import time
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from .vendor import Vendor, Window
+from .vendor import Vendor
+from .window import Window
 
 CONTACTS = 250
 DATES = {"createdAt": "2026-01-01T00:00:00Z", "updatedAt": "2026-01-01T00:00:00Z"}
@@ -21,7 +21,6 @@ class HubSpot(Vendor):
     def __init__(self, amount: int = 190, period_s: int = 10) -> None:
         super().__init__()
         self.window, self.searches = Window(amount, period_s), Window(5, 1)
-        self.arrivals: list[float] = []
         self.served: list[str] = []
         """The contacts that were read or created, one by one."""
 
@@ -37,14 +36,13 @@ class HubSpot(Vendor):
         ]
 
     async def limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if request.path.endswith("/search") and not self.searches.admit():
+        if request.path.endswith("/search") and not self.searches.admit(request):
             return self.refuse(request, {"errorType": "RATE_LIMIT", "policyName": "SECONDLY"})
-        if not self.window.admit():
+        if not self.window.admit(request):
             return self.refuse(request, {"errorType": "RATE_LIMIT", "policyName": "TEN_SECONDLY_ROLLING"})
-        self.arrivals.append(time.monotonic())
         figures = {
             "Max": self.window.amount,
-            "Remaining": self.window.left(),
+            "Remaining": self.window.left(request),
             "Interval-Milliseconds": self.window.period_s * 1000,
         }
         response = await handler(request)

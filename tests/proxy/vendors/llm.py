@@ -6,7 +6,8 @@ from typing import Any
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from .vendor import Vendor, Window
+from .vendor import Vendor
+from .window import Window
 
 # The tokens of every answer. No estimate from the request would come to these.
 INPUT, CACHE_WRITTEN, CACHE_READ, OUTPUT = 311, 47, 1_009, 173
@@ -30,7 +31,7 @@ class Llm(Vendor):
         return [web.get("/v1/files", self.files), web.post("/v1/files", self.file)]
 
     async def limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if not self.window.admit():
+        if not self.window.admit(request):
             return self.refuse(request, {"type": "error", "error": {"type": "rate_limit_error", "code": "rate_limit_exceeded"}})
         if request.content_type == "application/json" and request.can_read_body and (await request.json())["model"] == "unknown":
             return web.json_response(

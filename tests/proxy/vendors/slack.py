@@ -6,7 +6,8 @@ from typing import Any
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from .vendor import Vendor, Window
+from .vendor import Vendor
+from .window import Window
 
 CHANNELS = 5
 
@@ -25,7 +26,7 @@ class Slack(Vendor):
         return [web.route("*", "/api/{method}", self.answer)]
 
     async def limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if request.path == "/api/chat.postMessage" and not self.messages[(await arguments(request))["channel"]].admit():
+        if request.path == "/api/chat.postMessage" and not self.messages[(await arguments(request))["channel"]].admit(request):
             return self.refuse(request, {"ok": False, "error": "ratelimited"})
         return await handler(request)
 

@@ -1,38 +1,19 @@
-"""What all vendors have in common: a server, exact windows, and checks of every call."""
+"""What all vendors have in common: a server, and checks of every call."""
 
 import asyncio
 import threading
-import time
-from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from .window import Listener
+
 TOKEN = "the-vendors-secret"
 
 # Every byte value, and more than a proxy would keep in memory.
 FILE = bytes(range(256)) * 12_000
-
-
-class Window:
-    """Allows `amount` calls in any `period_s`. A call counts when it arrives, and a refused one does not count."""
-
-    def __init__(self, amount: int, period_s: float) -> None:
-        self.amount, self.period_s = amount, period_s
-        self.arrivals: deque[float] = deque()
-
-    def left(self) -> int:
-        while self.arrivals and self.arrivals[0] < time.monotonic() - self.period_s:
-            self.arrivals.popleft()
-        return self.amount - len(self.arrivals)
-
-    def admit(self) -> bool:
-        if self.left() == 0:
-            return False
-        self.arrivals.append(time.monotonic())
-        return True
 
 
 class Vendor:
@@ -69,7 +50,7 @@ class Vendor:
         loop = asyncio.new_event_loop()
         for runner in runners:
             loop.run_until_complete(runner.setup())
-            loop.run_until_complete(web.TCPSite(runner, "127.0.0.1", 0, backlog=1024).start())
+            loop.run_until_complete(web.SockSite(runner, Listener(), backlog=1024).start())
         self.origin, self.file_origin = (f"http://127.0.0.1:{runner.addresses[0][1]}" for runner in runners)
         thread = threading.Thread(target=loop.run_forever)
         thread.start()
