@@ -1,7 +1,6 @@
 """One cluster for all tests."""
 
 import os
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,9 +10,6 @@ pytest.register_assert_rewrite("upstream", "rig")
 
 from processes import Cluster  # noqa: E402
 from rig import Rig  # noqa: E402
-
-# The vendors run in threads beside the SDKs. They must get the interpreter soon, or they would count calls as late.
-sys.setswitchinterval(0.0002)
 
 # Every call of these tests stays on this machine.
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"

@@ -108,7 +108,7 @@ class Cluster(ExitStack):
     def proxy(self, origins: Mapping[str, str], tls: bool = False, is_busy: bool = True) -> Proxy:
         """Every resource is given its origin, so that no call can go to a preset's real one.
 
-        On a machine that `is_busy`, the vendor can take long to notice a call, so only the resource's tolerance holds.
+        On a machine that `is_busy`, the proxy can stall just before a call leaves, so calls count from their answers.
         """
         listen, http = free_address(), free_address()
         arguments = [f"{resource}={origin}" for resource, origin in origins.items()]

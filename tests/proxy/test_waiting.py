@@ -59,30 +59,6 @@ def test_the_calls_that_wait_in_other_proxies_count_too(rig):
     assert 3_500 < int(refused.headers["retry-after"]) < 3_700
 
 
-@pytest.mark.parametrize(("body", "counts_from_its_end"), [(b"{}", False), (bytes(100_000), True)], ids=["small", "large"])
-def test_a_slow_call_counts_from_when_it_was_sent_unless_its_upload_is_large(rig, body, counts_from_its_end):
-    limits = ONE_SLOT + window("slow", 1, "100s") + "resolution = 1000"
-    proxy = rig.start(f'dispatch_tolerance = "2s"{limits}', "", "--max-wait=0s")
-    time.sleep(2)  # A cluster counts no call from earlier than its own start plus the tolerance.
-    rig.hold_answers()
-    began = time.monotonic()
-    answer = rig.later(proxy.call, "/", "POST", body)
-    assert rig.has_calls(1)
-    # Longer than the proxy may have taken to get the permit, which it counts as time after the grant.
-    time.sleep(time.monotonic() - began + 1)
-    answered_at = time.monotonic()
-    rig.vendor.gate.set()
-    assert answer.result().status == 200
-    assert rig.has_used("slot", 0)
-
-    asked_at = time.monotonic()
-    left = int(proxy.call().headers["retry-after-ms"]) / 1_000 - 100
-    if counts_from_its_end:
-        assert time.monotonic() + left >= min(answered_at, began + 2)
-    else:
-        assert asked_at + left < answered_at
-
-
 def test_urgent_calls_go_first_and_callers_that_hang_up_leave(rig):
     proxy = rig.start(ONE_SLOT + ROOMY)
     rig.hold_answers()

@@ -11,7 +11,7 @@ from vendors.vendor import Vendor
 
 T = TypeVar("T")
 
-# The most that a window of a second allows. On a busy machine, a vendor can be that slow to notice a call.
+# The most that a window of a second allows. On a busy machine, a permit can take that long.
 TOLERANCE = 'dispatch_tolerance = "490ms"\n'
 
 # A permit is released right after its answer, so the counts need not be awaited for long.

@@ -470,8 +470,9 @@ pub struct ReleasePermitRequest {
     pub result_ttl: ::core::option::Option<::prost_types::Duration>,
     /// How long after its grant the call had reached the vendor, at the latest: 0 to 1 hour. If the vendor has answered,
     /// windows count the call from then, so slow responses waste less of them. Count from when you sent the request for
-    /// the permit, plus `waited`, and add time for the network. The field can only make a call count earlier: it has no
-    /// effect beyond this release or `Resource.dispatch_tolerance`, or if the permit was replayed.
+    /// the permit, plus `waited`, and add time for the network. The time may exceed `Resource.dispatch_tolerance`: sliding
+    /// windows then count the call for longer. A call counts from this release at the latest, and always if its permit was
+    /// replayed.
     #[prost(message, optional, tag = "10")]
     pub arrived_within: ::core::option::Option<::prost_types::Duration>,
 }

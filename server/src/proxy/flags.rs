@@ -45,7 +45,7 @@ pub struct Flags {
     #[arg(long, env = "TOLLGATE_PROXY_VENDOR_TIMEOUT", value_name = "DURATION", default_value = "10m")]
     pub vendor_timeout: Pause,
 
-    /// How long a call may take to reach the vendor. Windows count it from then, if its resource's tolerance is longer. Up to 1m.
+    /// How long a call may take to reach the vendor. Windows count it from then, or from its answer if that is sooner. Up to 1m.
     #[arg(long, env = "TOLLGATE_PROXY_DISPATCH_TOLERANCE", value_name = "DURATION", default_value = "100ms")]
     pub dispatch_tolerance: Pause,
 

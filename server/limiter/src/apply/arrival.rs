@@ -1,7 +1,7 @@
 //! When a call has arrived at the vendor, at the latest. Windows count it for a period from then.
 //!
 //! At the grant, that is the end of the dispatch tolerance. A call that the vendor answers sooner cannot arrive later, so it counts from
-//! its end. A client that knows when it sent the call can name an earlier time in its release.
+//! its end. A client that knows when it sent the call can name the time in its release, also one after the tolerance.
 //!
 //! A busy program breaks the tolerance: it receives a permit in time, computes, and only then sends the call. Such a program also returns
 //! permits that were too old when it came to them. For a while after that, slow calls of the resource count from their end, too. That
@@ -98,5 +98,6 @@ fn arrived_by(
 ) -> Option<ClusterTime> {
     let by = within.map_or(now.cluster, |within| now.cluster.min(permit.granted_at + within));
     let programs_are_late = state.late_at.is_some_and(|at| now.cluster.since(at) <= LATE_FOR);
-    (programs_are_late || by < permit.granted_at + state.definition.dispatch_tolerance).then_some(by)
+    let is_in_time = by < permit.granted_at + state.definition.dispatch_tolerance;
+    (is_in_time || within.is_some() || programs_are_late).then_some(by)
 }

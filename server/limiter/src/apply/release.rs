@@ -56,9 +56,10 @@ impl Limiter {
         self.last_entry.calls.extend(CallChange::released(state, &permit, weighed, release.outcome));
         self.counter_bytes.change(counted, state.counted());
         let Release { outcome, answer, .. } = release;
-        // A client that has missed the first answer counts from a later moment than the grant.
-        let arrived_within =
-            release.arrived_within.filter(|_| !self.request_ids.was_replayed(release.permit));
+        // A client that has missed the first answer counts from a later moment than the grant. Only the end of its call is certain.
+        let held_for = now.cluster.since(permit.granted_at);
+        let certain = |within| if self.request_ids.was_replayed(release.permit) { held_for } else { within };
+        let arrived_within = release.arrived_within.map(certain);
         let call = Call {
             key: &permit.key,
             permit: Some(release.permit),
@@ -96,7 +97,7 @@ impl Limiter {
             (Some(_), _) => self.request_ids.end(release.permit),
         }
         self.end_call(release.permit, &permit, release.result.as_ref());
-        Ok(CommandOutcome::Released(now.cluster.since(permit.granted_at)))
+        Ok(CommandOutcome::Released(held_for))
     }
 }
 

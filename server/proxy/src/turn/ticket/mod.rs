@@ -11,6 +11,9 @@ use crate::{
     upstream::Upstream,
 };
 
+/// The most that a release may say. The call then counts from its end.
+const ARRIVED_WITHIN_MAX: Duration = Duration::from_secs(3_600);
+
 pub struct Ticket {
     upstream: Arc<Upstream>,
     labels: Labels,
@@ -72,8 +75,10 @@ impl Ticket {
     /// The call leaves now. Nobody knows when the vendor counts one whose upload takes time.
     pub fn sent(&mut self, call: &Call) {
         self.is_unanswered = true;
-        let age = self.permit.as_ref().filter(|_| call.upload.is_small()).and_then(Permit::age);
-        self.arrived_within = age.map(|age| age + self.upstream.context.settings.dispatch_tolerance);
+        let Some(permit) = self.permit.as_ref().filter(|_| call.upload.is_small()) else { return };
+        let age = permit.age().unwrap_or(ARRIVED_WITHIN_MAX);
+        let way = self.upstream.context.settings.dispatch_tolerance;
+        self.arrived_within = Some((age + way).min(ARRIVED_WITHIN_MAX));
     }
 
     pub fn holds_slots(&self) -> bool {

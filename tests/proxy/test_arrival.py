@@ -1,0 +1,51 @@
+"""From when a window counts a call whose answer comes after the resource's tolerance."""
+
+import time
+from typing import NamedTuple
+
+from rig import ONE_SLOT
+from upstream import window
+
+TOLERANCE_S = 2
+
+
+class Times(NamedTuple):
+    began: float
+    answered: float
+    counts_from_earliest: float
+    counts_from_latest: float
+
+
+def slow_call(rig, body, *flags):
+    limits = ONE_SLOT + window("slow", 1, "100s") + "resolution = 1000"
+    proxy = rig.start(f'dispatch_tolerance = "{TOLERANCE_S}s"{limits}', "", "--max-wait=0s", *flags)
+    time.sleep(TOLERANCE_S)  # A cluster counts no call from earlier than its own start plus the tolerance.
+    rig.hold_answers()
+    began = time.monotonic()
+    answer = rig.later(proxy.call, "/", "POST", body)
+    assert rig.has_calls(1)
+    # The proxy counts the time that it took to get the permit as time after the grant.
+    time.sleep(time.monotonic() - began + TOLERANCE_S + 0.5)
+    answered = time.monotonic()
+    rig.vendor.gate.set()
+    assert answer.result().status == 200
+    assert rig.has_used("slot", 0)
+
+    asked = time.monotonic()
+    left = int(proxy.call().headers["retry-after-ms"]) / 1_000 - 100
+    return Times(began, answered, asked + left, time.monotonic() + left)
+
+
+def test_a_call_counts_from_soon_after_it_was_sent(rig):
+    times = slow_call(rig, b"{}")
+    assert times.counts_from_earliest < times.answered - TOLERANCE_S
+
+
+def test_a_large_upload_counts_from_the_end_of_the_tolerance(rig):
+    times = slow_call(rig, bytes(100_000))
+    assert times.counts_from_latest >= times.began + TOLERANCE_S
+
+
+def test_a_call_that_may_arrive_after_the_tolerance_counts_for_longer(rig):
+    times = slow_call(rig, b"{}", "--dispatch-tolerance=1m")
+    assert times.counts_from_latest >= times.answered
