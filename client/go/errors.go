@@ -64,6 +64,8 @@ type Denied struct {
 	Limit string
 	// RetryAfter is how long until there is room. 0: until an operator changes something.
 	RetryAfter time.Duration
+	// WaitingAhead is how many requests of the same consumer and priority go first. RetryAfter does not count them.
+	WaitingAhead int
 	// Calls are the calls that are paused or paced, if the vendor refused only some. Otherwise it is nil.
 	Calls *CallScope
 }

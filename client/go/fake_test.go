@@ -207,7 +207,7 @@ func (n *fakeNode) acquire(ctx context.Context, message map[string]any) any {
 			if isUnderWay {
 				reason = "DENIAL_REASON_CALL_UNDER_WAY"
 			}
-			return map[string]any{"denied": map[string]any{"reason": reason, "limit": "slots", "retryAfter": "1.500s"}}
+			return map[string]any{"denied": map[string]any{"reason": reason, "limit": "slots", "retryAfter": "1.500s", "waitingAhead": 2}}
 		}
 	}
 }

@@ -43,6 +43,9 @@ func TestADenialSaysWhenToAskAgain(t *testing.T) {
 	if !errors.As(err, &denied) || denied.Reason != "LIMIT_EXHAUSTED" || denied.Limit != "slots" || denied.RetryAfter != 1500*time.Millisecond {
 		t.Fatal(err)
 	}
+	if denied.WaitingAhead != 2 {
+		t.Fatal(denied.WaitingAhead)
+	}
 }
 
 func TestLostAnswersAreAskedForWithTheSameID(t *testing.T) {

@@ -79,16 +79,20 @@ type grantedPermit struct {
 type denialReason string
 
 type deniedPermit struct {
-	Reason     denialReason `json:"reason" pb:"1"`
-	Resource   string       `json:"resource" pb:"7"`
-	Limit      string       `json:"limit" pb:"2"`
-	RetryAfter span         `json:"retryAfter" pb:"4"`
-	Calls      *CallScope   `json:"calls" pb:"12"`
+	Reason       denialReason `json:"reason" pb:"1"`
+	Resource     string       `json:"resource" pb:"7"`
+	Limit        string       `json:"limit" pb:"2"`
+	RetryAfter   span         `json:"retryAfter" pb:"4"`
+	Calls        *CallScope   `json:"calls" pb:"12"`
+	WaitingAhead int          `json:"waitingAhead" pb:"13"`
 }
 
 func (d *deniedPermit) toError() error {
 	reason := strings.TrimPrefix(string(d.Reason), "DENIAL_REASON_")
-	return &Denied{Reason: reason, Resource: d.Resource, Limit: d.Limit, RetryAfter: time.Duration(d.RetryAfter), Calls: d.Calls}
+	return &Denied{
+		Reason: reason, Resource: d.Resource, Limit: d.Limit,
+		RetryAfter: time.Duration(d.RetryAfter), WaitingAhead: d.WaitingAhead, Calls: d.Calls,
+	}
 }
 
 type renewMessage struct {

@@ -61,11 +61,12 @@ def test_a_lost_answer_is_asked_for_again_with_the_same_id(way):
 
 def test_a_denial_says_what_to_do():
     denied = {"denied": {"reason": "DENIAL_REASON_LIMIT_EXHAUSTED", "limit": "burst", "retryAfter": "3s", "resource": "a"}}
+    denied["denied"]["waitingAhead"] = 2
     with Fake(lambda *_: denied) as node, tollgate.Client(node.address) as client:
         with pytest.raises(tollgate.Denied) as caught:
             client.permit("a")
         error = caught.value
-        assert (error.reason, error.limit, error.retry_after) == ("LIMIT_EXHAUSTED", "burst", 3)
+        assert (error.reason, error.limit, error.retry_after, error.waiting_ahead) == ("LIMIT_EXHAUSTED", "burst", 3, 2)
         assert str(error) == "no permit for 'a': limit 'burst' has no room; ask again in 3 s, or give a max_wait"
 
 

@@ -117,17 +117,27 @@ export class Denied extends TollgateError {
   readonly resource: string;
   /** The calls that are paused or paced, if the vendor refused only some. Other calls of the resource go on. */
   readonly calls: CallScope | undefined;
+  /** How many requests of the same consumer and priority go first. `retryAfter` does not count them. */
+  readonly waitingAhead: number;
 
   constructor(
     reason: string,
     message: string,
-    denial: { retryAfter?: number; limit: string; exhausted: ExhaustedLimit[]; resource: string; calls?: CallScope },
+    denial: {
+      retryAfter?: number;
+      limit: string;
+      exhausted: ExhaustedLimit[];
+      resource: string;
+      calls?: CallScope;
+      waitingAhead?: number;
+    },
   ) {
     super(reason, message, { retryAfter: denial.retryAfter, isTemporary: true });
     this.limit = denial.limit;
     this.exhausted = denial.exhausted;
     this.resource = denial.resource;
     this.calls = denial.calls;
+    this.waitingAhead = denial.waitingAhead ?? 0;
   }
 }
 

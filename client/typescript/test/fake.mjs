@@ -236,7 +236,7 @@ export class FakeCluster {
       const left = endsAt - Date.now();
       if (left <= 0) {
         const reason = isUnderWay ? "DENIAL_REASON_CALL_UNDER_WAY" : "DENIAL_REASON_LIMIT_EXHAUSTED";
-        return { denied: { reason, limit: "slots", retryAfter: "1s", resource: message.resource } };
+        return { denied: { reason, limit: "slots", retryAfter: "1s", waitingAhead: 2, resource: message.resource } };
       }
       await new Promise((resolve) => {
         this.#waiting.push(resolve);

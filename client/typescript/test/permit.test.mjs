@@ -74,6 +74,7 @@ test("a denial says when to ask again", async () => {
   await assert.rejects(client.permit("hubspot/acme"), (error) => {
     assert(error instanceof Denied && error instanceof TollgateError);
     assert.deepEqual([error.reason, error.limit, error.retryAfter], ["LIMIT_EXHAUSTED", "slots", 1_000]);
+    assert.equal(error.waitingAhead, 2);
     return true;
   });
 });

@@ -46,6 +46,8 @@ class Denied(TollgateError):
         """The resource that has room first."""
         self.limit: str = self.details.get("limit", "")
         """The limit that has no room; empty when the reason is not a limit."""
+        self.waiting_ahead: int = self.details.get("waitingAhead", 0)
+        """How many requests of the same consumer and priority go first. `retry_after` does not count them."""
         calls = self.details.get("calls")
         self.calls = None if calls is None else CallScope(*(calls.get(label, "") for label in CallScope._fields))
         """The calls that are paused or paced, if the vendor refused only some. Other calls of the resource go on."""

@@ -23,8 +23,8 @@ impl LatePermits {
         let cause = match came_late {
             true => "the cluster took longer to grant it than the resource's `dispatch_tolerance`",
             false => {
-                "tasks of this program compute or block for longer than the resource's `dispatch_tolerance`: \
-                 move that to `tokio::task::spawn_blocking`"
+                "this program was busy for longer than the resource's `dispatch_tolerance`: give it more CPU, or raise \
+                 that; if its tasks compute or block, move that to `tokio::task::spawn_blocking`"
             }
         };
         tracing::warn!(resource, cause, "a permit was too old to be used; another one is asked for");
