@@ -93,6 +93,8 @@ pub struct Status {
     pub disk_is_low: bool,
     /// Whether this node is a learner, or the change that makes it a voter has not ended.
     pub is_joining: bool,
+    /// It was told to stop.
+    pub is_shutting_down: bool,
     /// The version of the log. A call that needs a later version is refused until all members know it.
     pub rules: LogVersion,
     /// The members of the cluster.

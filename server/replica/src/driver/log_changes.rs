@@ -59,7 +59,9 @@ fn changes(before: &Status, after: &Status) -> Vec<StatusChange> {
     // The same node may lead again after an election; that is another leadership.
     let leadership = |status: &Status| status.leader.map(|leader| (leader, status.term));
     match (leadership(before), leadership(after)) {
-        (Some(_), None) => found.push(StatusChange::NobodyLeads { term: after.term }),
+        (Some(_), None) if !after.is_shutting_down => {
+            found.push(StatusChange::NobodyLeads { term: after.term })
+        }
         (was, Some((leader, term))) if was != Some((leader, term)) => {
             found.push(StatusChange::Leads { here: leader == after.id, leader, term });
         }
@@ -129,6 +131,7 @@ mod tests {
             logged(&follows, &lost),
             ["no leader is known in term 2: nothing is granted until one is elected"]
         );
+        assert_eq!(logged(&follows, &Status { is_shutting_down: true, ..lost.clone() }), [""; 0]);
         let leads = status(Some(1), 3, &[1, 4]);
         assert_eq!(
             logged(&lost, &leads),

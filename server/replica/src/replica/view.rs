@@ -23,6 +23,7 @@ impl<C> Replica<C> {
             commit_index: self.node.raft.raft_log.committed,
             applied_index: self.machine.index(),
             disk_is_low: self.disk_is_low,
+            is_shutting_down: self.is_shutting_down,
             is_joining: self.machine.is_joining(self.config.id),
             rules: self.machine.rules(),
             members: self.machine.members().clone(),
