@@ -5,8 +5,6 @@ import time
 from contextlib import closing
 from http.client import HTTPConnection
 
-import pytest
-
 from processes import PATIENCE_S, eventually
 from rig import ONE_SLOT, ROOMY
 from upstream import window

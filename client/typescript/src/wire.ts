@@ -127,7 +127,14 @@ export function denied(denial: DeniedPermit, waited: number): Denied {
       ? `or let the request wait for longer than ${Math.round(waited / 1_000)} s: \`maxWait: Infinity\` has no end, and \`pipeline\` waits for a day`
       : "or let the request wait (maxWait)";
   const message = `no permit: ${what}${why}; ${when}, ${advice}`;
-  return new Denied(reason, message, { retryAfter, limit, exhausted, resource, calls, waitingAhead: denial.waitingAhead });
+  return new Denied(reason, message, {
+    retryAfter,
+    limit,
+    exhausted,
+    resource,
+    calls,
+    waitingAhead: denial.waitingAhead,
+  });
 }
 
 function heldCalls(reason: string, resource: string, calls: CallScope): string {
