@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -20,7 +21,7 @@ func startCluster(t *testing.T) int {
 	if binary == "" {
 		t.Skip("TOLLGATE names no binary")
 	}
-	port := freePorts()
+	port := freePorts(t)
 	directory := t.TempDir()
 	dev := exec.Command(binary, "dev", "--fresh", "--data-dir", directory, "--base-port", fmt.Sprint(port))
 	dev.Stderr = os.Stderr
@@ -44,20 +45,25 @@ func startCluster(t *testing.T) int {
 }
 
 // freePorts is the first of 30 ports of which nobody has one that the nodes need, below those that outgoing connections take.
-func freePorts() int {
+func freePorts(t *testing.T) int {
 	for {
 		first := 20_000 + 30*rand.IntN(400)
-		isFree := true
-		for _, offset := range []int{0, 1, 2, 10, 11, 12, 20, 21, 22} {
-			listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", first+offset))
-			if isFree = isFree && err == nil; err == nil {
-				_ = listener.Close()
-			}
-		}
-		if isFree {
+		isTaken := func(offset int) bool { return !claim(t, fmt.Sprintf("127.0.0.1:%d", first+offset)) }
+		if !slices.ContainsFunc([]int{0, 1, 2, 10, 11, 12, 20, 21, 22}, isTaken) {
 			return first
 		}
 	}
+}
+
+// claim reports whether the address is free. It holds the UDP port of that number, which keeps other processes' tests from choosing it.
+func claim(t *testing.T, address string) bool {
+	held, err := net.ListenPacket("udp", address)
+	if err != nil {
+		return false
+	}
+	t.Cleanup(func() { _ = held.Close() })
+	listener, err := net.Listen("tcp", address)
+	return err == nil && listener.Close() == nil
 }
 
 func TestThePrograms(t *testing.T) {

@@ -2,8 +2,6 @@
 
 import json
 import os
-import random
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -13,22 +11,11 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
+from ports import free_address
+
 PATIENCE_S = 60  # The bound of every wait. It is long because the machines that run this are shared.
 
 LONG = bool(os.environ.get("TOLLGATE_E2E_LONG"))
-
-_given_ports: set[int] = set()
-
-
-def free_address() -> str:
-    """The port is below those that the system gives to outgoing connections, which could take it first."""
-    while True:
-        port = random.randrange(10_000, 32_000)
-        with suppress(OSError), socket.socket() as probe:
-            probe.bind(("127.0.0.1", port))
-            if port not in _given_ports:
-                _given_ports.add(port)
-                return f"127.0.0.1:{port}"
 
 
 def eventually(condition: Callable[[], bool], patience_s: float = PATIENCE_S) -> bool:

@@ -13,7 +13,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from processes import PATIENCE_S, Cluster, eventually, free_address, get, running
+from ports import free_address
+from processes import PATIENCE_S, Cluster, eventually, get, running
 from upstream import window
 
 ROOMY = window("calls", 500, "1h")

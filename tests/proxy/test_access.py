@@ -7,7 +7,8 @@ import subprocess
 
 import pytest
 
-from processes import PATIENCE_S, eventually, free_address
+from ports import free_address
+from processes import PATIENCE_S, eventually
 from rig import ROOMY, ScriptedVendor
 from upstream import window
 

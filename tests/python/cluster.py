@@ -1,9 +1,7 @@
 """A real cluster of `tollgate server` processes on free loopback ports, for the tests."""
 
-import contextlib
 import os
 import pathlib
-import random
 import signal
 import socket
 import subprocess
@@ -13,18 +11,9 @@ import time
 import grpc
 from tollgate.v1 import cluster_pb2, cluster_pb2_grpc, permit_pb2_grpc, resource_pb2_grpc
 
+from ports import free_port
+
 PATIENCE_S = 60  # Upper bound of every wait; the machines that run this are shared and slow.
-
-
-def free_ports(count):
-    """Ports that nobody has. A system gives higher ones to outgoing connections, which could take them before a node does."""
-    ports = set()
-    while len(ports) < count:
-        port = random.randrange(10_000, 32_000)
-        with contextlib.suppress(OSError), socket.socket() as free:
-            free.bind(("127.0.0.1", port))
-            ports.add(port)
-    return list(ports)
 
 
 class Node:
@@ -99,7 +88,7 @@ class Cluster:
 
     def __init__(self):
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="tollgate-python-"))
-        ports = free_ports(9)
+        ports = [free_port() for _ in range(9)]
         self.nodes = [Node(i + 1, ports[3 * i : 3 * i + 3], self.directory) for i in range(3)]
         for node in self.nodes:
             node.write_config(self.nodes)

@@ -9,7 +9,8 @@ import time
 import urllib.parse
 import urllib.request
 
-from cluster import PATIENCE_S, free_ports
+from cluster import PATIENCE_S
+from ports import free_address
 
 JOB = "tollgate"
 DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
@@ -43,7 +44,7 @@ class Prometheus:
 
     def __init__(self, cluster):
         self.directory = tempfile.TemporaryDirectory(prefix="tollgate-prometheus-")
-        self.address = f"127.0.0.1:{free_ports(1)[0]}"
+        self.address = free_address()
         targets = [{"targets": [node.http for node in cluster.nodes]}]
         # JSON is YAML, too.
         config = {

@@ -7,7 +7,8 @@ import urllib.request
 
 import pytest
 
-from cluster import PATIENCE_S, free_ports
+from cluster import PATIENCE_S
+from ports import free_address
 from surface import FILES, RELEASED, released, surface, tollgate
 
 
@@ -26,7 +27,7 @@ def test_a_backup_of_definitions_says_what_the_file_said_that_it_came_from(clust
 
 @pytest.mark.parametrize("file", RELEASED.glob("*/files/tollgate.toml"), ids=lambda file: file.parts[-3])
 def test_a_node_starts_with_the_configuration_of_every_version(file, tmp_path):
-    client, peer, http = (f"127.0.0.1:{port}" for port in free_ports(3))
+    client, peer, http = (free_address() for _ in range(3))
     # Places of this machine; the rest is the file's.
     places = ["--data-dir", tmp_path / "data", "--member", f"id=1,peer={peer},client={client}"]
     listen = ["--listen-client", client, "--listen-peer", peer, "--listen-http", http]

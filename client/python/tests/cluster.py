@@ -14,14 +14,18 @@ PATIENCE = 180
 
 
 def free_ports(count):
-    """Ports that nobody has. A system gives higher ones to outgoing connections, which could take them before a node does."""
-    ports = set()
+    """Ports that nobody has. A system gives higher ones to outgoing connections, which could take them before a node does.
+
+    Holding the UDP port of the same number keeps other processes' tests from choosing it."""
+    ports = []
     while len(ports) < count:
         port = random.randrange(10_000, 32_000)
-        with contextlib.suppress(OSError), socket.socket() as free:
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as claim, socket.socket() as free:
+            claim.bind(("127.0.0.1", port))
             free.bind(("127.0.0.1", port))
-            ports.add(port)
-    return list(ports)
+            claim.detach()
+            ports.append(port)
+    return ports
 
 
 class Cluster:

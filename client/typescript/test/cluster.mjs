@@ -1,5 +1,6 @@
 // Three real nodes: processes of the binary that `TOLLGATE` names.
 import { spawn } from "node:child_process";
+import { createSocket } from "node:dgram";
 import { mkdtemp, open, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -7,11 +8,20 @@ import { join } from "node:path";
 import { Client } from "tollgate-client";
 import { until } from "./fake.mjs";
 
+/** Holds the UDP port of this number, which keeps other processes' tests from choosing it. False if one has. */
+function claim(port) {
+  const socket = createSocket("udp4");
+  return new Promise((resolve) => {
+    socket.once("error", () => socket.close(() => resolve(false))).bind(port, "127.0.0.1", () => resolve(true));
+  }).finally(() => socket.unref());
+}
+
 /** Ports that nobody has. A system gives higher ones to outgoing connections, which could take them before a node does. */
 export async function freePorts(count) {
   const ports = new Set();
   while (ports.size < count) {
     const port = 10_000 + Math.floor(Math.random() * 22_000);
+    if (!(await claim(port))) continue;
     const server = createServer();
     const isFree = await new Promise((resolve) => {
       server.once("error", () => resolve(false)).listen(port, "127.0.0.1", () => resolve(true));

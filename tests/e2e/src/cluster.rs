@@ -3,13 +3,8 @@
 
 use std::{
     collections::BTreeMap,
-    net::TcpListener,
     path::PathBuf,
-    process,
-    sync::{
-        atomic::{AtomicU32, Ordering},
-        mpsc,
-    },
+    sync::mpsc,
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -35,6 +30,8 @@ use tollgate_server::{
     threads::Threads,
 };
 use tonic::transport::{Channel, Endpoint};
+
+use crate::ports::free_port;
 
 /// How long a test waits for what must happen at last. Generous: the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -271,20 +268,5 @@ fn free_member(id: NodeId) -> Member {
         http_address: http,
         incarnation: None,
         rules: None,
-    }
-}
-
-/// A port that nobody has. Below those that the system gives to outgoing connections, so that none takes it while a node
-/// is down; begun by process, so that two test binaries do not meet.
-pub fn free_port() -> u16 {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 20_000;
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let number = TAKEN.fetch_add(1, Ordering::Relaxed).wrapping_add(process::id().wrapping_mul(64));
-        let port = u16::try_from(FIRST + number % COUNT).expect("within the range of ports");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
     }
 }

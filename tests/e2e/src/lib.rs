@@ -6,6 +6,7 @@ pub mod fleet;
 pub mod http;
 pub mod http2;
 pub mod machine;
+pub mod ports;
 pub mod processes;
 pub mod samples;
 pub mod single;

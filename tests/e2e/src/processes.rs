@@ -12,10 +12,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tollgate_client::Client;
 
-use crate::{
-    cluster::{PATIENCE, free_port},
-    torture::binary,
-};
+use crate::{cluster::PATIENCE, ports::free_port, torture::binary};
 
 /// Nodes 1 to 3.
 const NODES: [u64; 3] = [1, 2, 3];

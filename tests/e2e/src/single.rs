@@ -7,7 +7,8 @@ use tokio::time::{sleep, timeout};
 use tollgate_client::{Client, Error, v1};
 
 use crate::{
-    cluster::{PATIENCE, free_port},
+    cluster::PATIENCE,
+    ports::free_port,
     torture::{binary, process::Process},
 };
 

@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use tokio::{net::TcpStream, time::sleep};
 use tollgate_client::{Client, LimitDefinition, ResourceDefinition};
 use tollgate_e2e::{
-    cluster::free_port,
+    ports::free_port,
     torture::{binary, process::Process},
 };
 

@@ -26,7 +26,7 @@ use super::{
     seat::{FOUNDERS, SEATS, Seat},
     way::Way,
 };
-use crate::{cluster::free_port, http};
+use crate::{http, ports::free_port};
 pub use files::wipe;
 use small_disk::SmallDisk;
 pub use wall_clock::WallClock;
