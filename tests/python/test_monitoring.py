@@ -137,14 +137,7 @@ def test_alerts_fire_for_what_a_cluster_said(cluster, fleet, alerts, tmp_path):
         for name, resource, severity in expected
     ]
     firing = f"count by (alertname, resource, severity) ({selected})"
-    test = {
-        "interval": "1m",
-        "input_series": shown,
-        "promql_expr_test": [{"expr": firing, "eval_time": f"{MINUTES - 5}m", "exp_samples": samples}],
-    }
-    rules = tmp_path / "test.yml"
-    rules.write_text(json.dumps({"rule_files": [str(alerts)], "evaluation_interval": "1m", "tests": [test]}))
-    promtool("test", "rules", rules)
+    check_rules(alerts, shown, tmp_path, firing, samples, f"{MINUTES - 5}m")
 
 
 @pytest.mark.parametrize(
@@ -165,13 +158,36 @@ def test_an_alert_says_that_nobody_leads(up: str, leads: str, fires: bool, tmp_p
     ]
     firing = 'count by (job) (ALERTS{alertname="TollgateNobodyLeads",alertstate="firing"})'
     samples = [{"labels": f'{{job="{JOB}"}}', "value": 1}] if fires else []
-    test = {
-        "interval": "1m",
-        "input_series": shown,
-        "promql_expr_test": [{"expr": firing, "eval_time": "3m", "exp_samples": samples}],
+    check_rules(ALERTS, shown, tmp_path, firing, samples, "3m")
+
+
+@pytest.mark.parametrize(
+    ("refusals", "alerts"),
+    [
+        pytest.param("3x4 4x55", ["TollgateVendorRefusesCalls"], id="a long Retry-After"),
+        pytest.param("_x5 1x55", ["TollgateVendorRefusesCalls"], id="the first refusal"),
+        pytest.param("3x60", ["TollgateQueueIsLong", "TollgateWorkIsSlow"], id="an operator's pause"),
+    ],
+)
+def test_a_vendor_that_stops_all_calls_raises_one_alert(refusals: str, alerts: list[str], tmp_path: pathlib.Path) -> None:
+    values = {
+        'tollgate_vendor_calls_total{outcome="throttled",resource="a"}': refusals,
+        'tollgate_grants_total{resource="a"}': "0+1000x4 5000x55",
+        'tollgate_stopped{key="",reason="paused",resource="a"}': "_x5 1x55",
+        'tollgate_waiting{resource="a"}': "0x4 2000x55",
+        'tollgate_queue_oldest_wait_seconds{resource="a"}': "0x4 0+60x55",
     }
-    rules = tmp_path / "test.yml"
-    rules.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": [test]}))
+    firing = 'count by (alertname) (ALERTS{alertstate="firing",resource="a"})'
+    samples = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts]
+    shown = [{"series": labelled(name, "node"), "values": of} for name, of in values.items()]
+    check_rules(ALERTS, shown, tmp_path, firing, samples, "20m", "55m")
+
+
+def check_rules(alerts, shown, directory, query, samples, *times):
+    tests = [{"expr": query, "eval_time": time, "exp_samples": samples} for time in times]
+    test = {"interval": "1m", "input_series": shown, "promql_expr_test": tests}
+    rules = directory / "test.yml"
+    rules.write_text(json.dumps({"rule_files": [str(alerts)], "evaluation_interval": "1m", "tests": [test]}))
     promtool("test", "rules", rules)
 
 
