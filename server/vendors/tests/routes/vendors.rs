@@ -60,6 +60,21 @@ fn calls_have_their_operation_and_subject() {
 }
 
 #[test]
+fn slacks_method_says_whether_a_call_may_be_repeated() {
+    for (call, is_read) in [
+        ("POST /api/conversations.history", true),
+        ("GET /api/users.info", true),
+        ("GET /api/chat.postMessage", false),
+        ("GET /api/chat.scheduleMessage", false),
+        ("GET /api/reminders.add", false),
+        ("GET /api/files.getUploadURLExternal", false),
+        ("GET /api/made.up", false),
+    ] {
+        assert_eq!(at("slack", call).settings.idempotent, Some(is_read), "{call}");
+    }
+}
+
+#[test]
 fn calls_have_their_cost_and_usage() {
     let points = |call| at("github", call).settings.amount;
     assert_eq!(points("GET /user"), Some(("points".to_owned(), 1)));
