@@ -14,7 +14,16 @@ pub use self::{
 use crate::upstream::Upstream;
 
 /// The types and codes of errors that say that the money is spent: OpenAI's, and Anthropic's.
-const OUT_OF_CREDIT: [&str; 3] = ["insufficient_quota", "billing_hard_limit_reached", "billing_error"];
+const OUT_OF_CREDIT: [&str; 8] = [
+    "insufficient_quota",
+    "billing_hard_limit_reached",
+    "credit_balance_exhausted",
+    "organization_spend_limit_exceeded",
+    "organization_usage_limit_exceeded",
+    "project_spend_limit_exceeded",
+    "billing_error",
+    "enforced_spend_limit_reached",
+];
 
 /// The amounts of a call, by the dimensions that presets use.
 fn amounts(input: u64, output: u64) -> [(String, u64); 3] {
@@ -25,9 +34,9 @@ fn amounts(input: u64, output: u64) -> [(String, u64); 3] {
 
 pub fn is_out_of_credit(body: &[u8]) -> bool {
     let Ok(body) = serde_json::from_slice::<Value>(body) else { return false };
-    ["type", "code"]
+    ["/error/type", "/error/code", "/error/details/error_code"]
         .iter()
-        .filter_map(|field| body["error"][field].as_str())
+        .filter_map(|at| body.pointer(at)?.as_str())
         .any(|code| OUT_OF_CREDIT.contains(&code))
 }
 
@@ -42,5 +51,28 @@ pub async fn pause(upstream: &Upstream, key: &str) {
         Err(error) => {
             error!(resource, key, %error, "the balance is spent, and the proxy cannot pause the key")
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tollgate_vendors::preset::Presets;
+
+    use super::*;
+
+    #[test]
+    fn what_presets_take_for_spent_money_is_recognised() {
+        let presets = Presets::embedded();
+        let codes = |vendor: &'static str| {
+            let preset = presets.iter().find(|preset| preset.vendor == vendor).unwrap();
+            preset.profile.signs.iter().flat_map(|sign| &sign.except_codes)
+        };
+        let openai = codes("openai").map(|code| json!({ "error": { "code": code } }));
+        let anthropic =
+            codes("anthropic").map(|code| json!({ "error": { "details": { "error_code": code } } }));
+        let recognised = openai.chain(anthropic).map(|body| is_out_of_credit(body.to_string().as_bytes()));
+        assert_eq!(recognised.collect::<Vec<_>>(), [true; 7]);
+        assert!(!is_out_of_credit(br#"{"error": {"type": "rate_limit_error"}}"#));
     }
 }
