@@ -13,7 +13,7 @@
 //! holds for it, too: it arrived at x or later, hence `e ≥ x ≥ g − period`, and at g it still counted. That covers a call that came
 //! after its tolerance as well, if its end is known while it counts.
 //!
-//! Sums are kept up as calls come; a sub-bucket that counts no more is dropped by a later debit. It is kept for a quarter of the
+//! Sums are kept up as calls come; a sub-bucket that counts no more is dropped by a later call. It is kept for a quarter of the
 //! period, as far as the memory for it is there anyway: what a vendor says it had left is compared with what was left here
 //! then. Memory is bounded by `1.5 · resolution + 2` sub-buckets of 16 bytes, because the tolerance is less than half of the
 //! period.
@@ -91,6 +91,11 @@ impl SlidingWindowCounter {
         }
     }
 
+    /// Makes room before a sub-bucket is added.
+    fn drop_unneeded(&mut self, params: Params<'_>, now: ClusterTime) {
+        self.drop_passed(params, if self.remembers { params.kept_for() } else { Nanos::ZERO }, now);
+    }
+
     /// From now on, keeps for a while what counts no more.
     pub(super) fn remember(&mut self) {
         self.remembers = true;
@@ -134,6 +139,7 @@ impl SlidingWindowCounter {
         now: ClusterTime,
     ) {
         let Place::Sliding { width_ns, index } = place else { return };
+        self.drop_unneeded(params, now);
         let counts = width_ns == params.width_ns() && now < params.counts_until(index);
         let Some(position) = self.position(index).filter(|_| counts) else { return };
         // Older sub-buckets would count no more either, and take memory.
@@ -185,8 +191,7 @@ impl Counter for SlidingWindowCounter {
     }
 
     fn debit(&mut self, params: Params<'_>, amount: u64, now: Stamp) -> Place {
-        let kept_for = if self.remembers { params.kept_for() } else { Nanos::ZERO };
-        self.drop_passed(params, kept_for, now.cluster);
+        self.drop_unneeded(params, now.cluster);
         let index = self.count(params.index_of(now.cluster), amount);
         Place::Sliding { width_ns: params.width_ns(), index }
     }
@@ -240,5 +245,24 @@ impl Counter for SlidingWindowCounter {
             carried.count(new.index_of(ClusterTime(last).min(now.cluster)), sub.used);
         }
         carried
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_ends_take_no_more_memory_than_grants() {
+        let window = SlidingWindow { amount: 1_000, period: Nanos::from_secs(100), resolution: 100 };
+        let params = Tolerant { window: &window, tolerance: Nanos::from_secs(1) };
+        let at = |second| Stamp::default().after(Nanos::from_secs(second));
+        let mut counter = SlidingWindowCounter::default();
+        let places: Vec<_> = (10..110).map(|second| counter.debit(params, 1, at(second))).collect();
+        for (place, second) in places.into_iter().zip(110..) {
+            counter.note_end(params, place, 1, at(second).cluster, at(second).cluster);
+        }
+        assert_eq!(counter.used(params, at(209)), 100);
+        assert!(counter.sub_buckets.len() <= 152, "{}", counter.sub_buckets.len());
     }
 }
