@@ -172,10 +172,11 @@ impl Failure {
         Failure::new(Code::Unauthenticated, UNAUTHENTICATED, problem)
     }
 
-    /// The maximum number of large responses wait for their clients to read them.
+    /// The maximum number of requests with large responses are under way.
     pub fn too_many_answers(max: usize) -> Failure {
-        let problem =
-            format_args!("{max} large responses are waiting for clients to read them: try again shortly");
+        let problem = format_args!(
+            "{max} reads are waiting for a leader, or for clients to take their responses: see `tollgate cluster status`, and try again"
+        );
         Failure::new(Code::ResourceExhausted, "OVERLOADED", problem)
             .with(Detail::RetryAfter(OVERLOADED_RETRY_AFTER))
     }

@@ -56,6 +56,7 @@ impl Refusal {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert("tollgate-error", HeaderValue::from_static(reason));
+        headers.insert("tollgate-source", HeaderValue::from_static("proxy"));
         if let Some(wait) = retry_after {
             let millis = u64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(1);
             headers.insert(header::RETRY_AFTER, millis.div_ceil(1_000).into());

@@ -168,17 +168,20 @@ fn drain(drain: Option<Pause>, listen: Listen, faults: &mut Faults) -> Pause {
     drain
 }
 
-/// A name alone: which port a client used makes no difference.
 fn allowed_hosts(hosts: Vec<String>, faults: &mut Faults) -> Vec<String> {
-    let hosts: Vec<String> = hosts.iter().map(|host| host.trim().to_lowercase()).collect();
-    for host in &hosts {
-        if address::check(&format!("{host}:1")).is_err() {
-            let problem =
-                format_args!("must be names such as permits.acme.example, without a port, not `{host}`");
-            faults.add("listen.allowed_hosts", problem);
-        }
+    let checked = hosts.iter().map(|host| allowed_host(host));
+    checked
+        .filter_map(|host| host.map_err(|problem| faults.add("listen.allowed_hosts", problem)).ok())
+        .collect()
+}
+
+/// A name alone: which port a client used makes no difference.
+pub(crate) fn allowed_host(host: &str) -> Result<String, String> {
+    let host = host.trim().to_lowercase();
+    match address::check(&format!("{host}:1")) {
+        Ok(_) => Ok(host),
+        Err(_) => Err(format!("must be names such as permits.acme.example, without a port, not `{host}`")),
     }
-    hosts
 }
 
 fn listen(settings: &Settings, faults: &mut Faults) -> Listen {

@@ -17,6 +17,7 @@ use std::{fmt, fs, io, net::SocketAddr, path::PathBuf};
 use tollgate_definitions::{text, toml_reader::Fault};
 use tollgate_replica::members::{Member, NodeId};
 
+pub(crate) use check::allowed_host;
 pub use check::check;
 pub use log_filter::log_filter;
 pub use pause::Pause;

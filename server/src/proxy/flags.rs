@@ -31,10 +31,11 @@ pub struct Flags {
 
     /// Where to listen for callers.
     #[arg(long, env = "TOLLGATE_PROXY_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:7680")]
+    #[arg(value_parser = address)]
     pub listen: SocketAddr,
 
     /// Where to serve metrics and health [default: the same address, two ports higher].
-    #[arg(long, env = "TOLLGATE_PROXY_LISTEN_HTTP", value_name = "IP:PORT")]
+    #[arg(long, env = "TOLLGATE_PROXY_LISTEN_HTTP", value_name = "IP:PORT", value_parser = address)]
     pub listen_http: Option<SocketAddr>,
 
     /// The longest that a call waits for its turn, unless its route has a `max_wait`. Up to 1h.
@@ -67,6 +68,7 @@ pub struct Flags {
 
     /// A public host name by which callers without a token reach the proxy. Repeat for each.
     #[arg(long = "allowed-host", env = "TOLLGATE_ALLOWED_HOSTS", value_delimiter = ',', value_name = "NAME")]
+    #[arg(value_parser = host)]
     pub allowed_hosts: Vec<String>,
 
     /// Where cached answers over 16 KiB lie [default: ~/.cache/tollgate/proxy-PORT].
@@ -104,4 +106,15 @@ pub struct Flags {
     /// The form of log lines.
     #[arg(long, env = "TOLLGATE_LOG_FORMAT", value_name = "FORM", value_enum, default_value = "human")]
     pub log_format: LogFormat,
+}
+
+fn address(text: &str) -> Result<SocketAddr, &'static str> {
+    text.trim()
+        .parse()
+        .map_err(|_| "must be an IP address and a port, such as 127.0.0.1:7680 or 0.0.0.0:7680")
+}
+
+/// An empty variable, or a comma at its end, names nothing.
+fn host(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() { Ok(String::new()) } else { crate::config::allowed_host(text) }
 }

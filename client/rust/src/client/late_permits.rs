@@ -21,7 +21,9 @@ impl LatePermits {
         }
         *warned = Some(Instant::now());
         let cause = match came_late {
-            true => "the cluster took longer to grant it than the resource's `dispatch_tolerance`",
+            true => {
+                "it took longer to arrive than the resource's `dispatch_tolerance`: the cluster is slow, or this process stood still"
+            }
             false => {
                 "this program was busy for longer than the resource's `dispatch_tolerance`: give it more CPU, or raise \
                  that; if its tasks compute or block, move that to `tokio::task::spawn_blocking`"
