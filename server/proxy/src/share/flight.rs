@@ -1,6 +1,6 @@
 //! Equal calls that are under way at the same time. The first leads, and the others get a copy of its answer.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use http::Response;
 use parking_lot::Mutex;
@@ -11,6 +11,9 @@ use tokio::{
 
 use super::{key::Hash, stored::Stored};
 use crate::{body::Buffered, upstream::Upstream};
+
+/// Of two calls that arrive together on different threads, the later one may join first.
+const SLACK: Duration = Duration::from_millis(100);
 
 /// Nothing until the flight lands. Then its answer, if that can be shared.
 type Landing = Option<Option<Stored>>;
@@ -41,7 +44,7 @@ impl Flights {
     /// A call follows only a leader that gives up no later than it would itself.
     pub(super) fn join(upstream: &Arc<Upstream>, key: Hash, deadline: Instant) -> Joined {
         let mut flights = upstream.flights.0.lock();
-        if let Some(flight) = flights.get(&key).filter(|flight| flight.deadline <= deadline) {
+        if let Some(flight) = flights.get(&key).filter(|flight| flight.deadline <= deadline + SLACK) {
             return Joined::Follower(Follower(flight.landing.subscribe()));
         }
         let landing = watch::Sender::new(None);
