@@ -1,11 +1,11 @@
 """The dashboard in a real browser: it shows a cluster, explains, and changes something by keyboard."""
 
 import pytest
-from tollgate.v1 import permit_pb2, resource_pb2
+from tollgate.v1 import overview_pb2, overview_pb2_grpc, permit_pb2, resource_pb2
 
 import browser
 from cluster import Cluster
-from conftest import daily, slots
+from conftest import daily, seconds, slots
 
 pytestmark = pytest.mark.skipif(browser.NAME is None, reason="chromium is missing: the dashboard is not tried")
 
@@ -34,6 +34,15 @@ def test_held_slots_are_explained(cluster, create, page):
     page.evaluate("document.querySelector('.yes').click()")
     page.until("document.querySelector('.why') && !document.querySelector('[data-action=release]')")
     assert cluster.leader().permits.AcquirePermit(request, timeout=30).HasField("granted")
+
+
+def test_a_proxy_is_listed_with_its_health(cluster, create, page):
+    upstream = overview_pb2.ProxyUpstream(resource=create(daily(10)), problem="VENDOR_UNREACHABLE")
+    report = overview_pb2.ReportProxyRequest(address="gate:7680", period=seconds(2), upstreams=[upstream])
+    page.open(f"http://{cluster.followers()[0].client}/")
+    overview_pb2_grpc.OverviewServiceStub(cluster.leader().channel).ReportProxy(report, timeout=30)
+    assert "gate:7680" in page.until("document.querySelector('td .failing')?.closest('tr').innerText")
+    assert page.evaluate("document.querySelector('td .failing').innerText") == "vendor unreachable"
 
 
 def test_calls_that_the_vendor_refused_are_listed(cluster, create, page):

@@ -471,8 +471,8 @@ pub struct ReleasePermitRequest {
     /// How long after its grant the call had reached the vendor, at the latest: 0 to 1 hour. If the vendor has answered,
     /// windows count the call from then, so slow responses waste less of them. Count from when you sent the request for
     /// the permit, plus `waited`, and add time for the network. The time may exceed `Resource.dispatch_tolerance`: sliding
-    /// windows then count the call for longer. A call counts from this release at the latest, and always if its permit was
-    /// replayed.
+    /// windows and those that open with a request then count the call for longer, if it still counts at the release. A call
+    /// counts from this release at the latest, and always if its permit was replayed.
     #[prost(message, optional, tag = "10")]
     pub arrived_within: ::core::option::Option<::prost_types::Duration>,
 }
@@ -5094,6 +5094,10 @@ pub struct ProxyUpstream {
     /// How long the oldest of them has waited.
     #[prost(message, optional, tag = "5")]
     pub longest_wait: ::core::option::Option<::prost_types::Duration>,
+    /// Why the proxy's health check fails for it, such as STALLED, VENDOR_UNREACHABLE or MISCONFIGURED: up to 32 capital
+    /// letters and underscores. Empty if calls get through.
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
 }
 /// The proxy is listed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -104,8 +104,9 @@ impl LiveDefinition {
     }
 
     /// Why the resource could not be read the last time, if it could not.
-    pub fn problem(&self) -> Option<String> {
-        let failure = self.failure.lock().as_ref().map(|(_, refusal)| refusal.message.clone());
-        failure.or_else(|| self.known.lock().is_none().then(|| "the cluster has not answered yet".to_owned()))
+    pub fn problem(&self) -> Option<Refusal> {
+        let failure = self.failure.lock().as_ref().map(|(_, refusal)| refusal.clone());
+        let unanswered = || Refusal::unavailable("CLUSTER_UNAVAILABLE", "the cluster has not answered yet");
+        failure.or_else(|| self.known.lock().is_none().then(unanswered))
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     share::{Disk, Flights},
     turn::{Lanes, Waiters},
     vendor::{Credentials, Pool},
-    watch::{Counts, Metrics},
+    watch::{Counts, LastFailure, Metrics},
 };
 
 /// The bytes of one upstream's requests that may be in memory. Further requests stay unread until there is room.
@@ -57,6 +57,7 @@ pub struct Upstream {
     pub flights: Flights,
     pub outputs: Outputs,
     pub counts: Counts,
+    pub last_failure: LastFailure,
 }
 
 impl Upstream {
@@ -82,6 +83,7 @@ impl Upstream {
             flights: Flights::default(),
             outputs: Outputs::default(),
             counts: context.metrics.of(&config.resource),
+            last_failure: LastFailure::default(),
             origin,
             config,
             context,

@@ -81,11 +81,11 @@ pub fn select(census: &Census, selection: &Selection, token: Option<&Token>) -> 
 }
 
 fn proxy(report: &ProxyReport, upstream: &ProxyUpstream) -> ProxyOverview {
-    let &ProxyUpstream { ref resource, calls, cached, waiting, longest_wait } = upstream;
+    let ProxyUpstream { resource, calls, cached, waiting, longest_wait, problem } = upstream.clone();
     let (resource, longest_wait) = (resource.to_string(), Some(duration(longest_wait)));
     ProxyOverview {
         address: report.address.clone(),
         period: Some(duration(report.period)),
-        upstream: Some(v1::ProxyUpstream { resource, calls, cached, waiting, longest_wait }),
+        upstream: Some(v1::ProxyUpstream { resource, calls, cached, waiting, longest_wait, problem }),
     }
 }

@@ -79,20 +79,27 @@ fn order_and_totals_are_over_all_pages_and_a_dead_node_has_its_reason() {
     let waiter = Process(cluster.command(&["acquire", "t/z", "--max-wait", "59m"]).spawn().unwrap());
     eventually("a request waits", || names(&page("group=waiting")) == ["t/z"]);
     drop(waiter);
-    let report = |address: &str| {
-        let upstreams = json!([{ "resource": "t/a", "calls": 50, "cached": 10 }, { "resource": "t/absent" }]);
+    let report = |address: &str, problem: &str| {
+        let upstream = json!({ "resource": "t/a", "calls": 50, "cached": 10, "problem": problem });
+        let upstreams = json!([upstream, { "resource": "t/absent" }]);
         let report = json!({ "address": address, "period": "2s", "upstreams": upstreams });
         post(&follower, "/tollgate.v1.OverviewService/ReportProxy", &report)
     };
-    assert!(report("\u{1b}[2J")["message"].as_str().unwrap().contains("address"));
+    assert!(report("\u{1b}[2J", "")["message"].as_str().unwrap().contains("address"));
+    assert!(report("proxy:7680", "\u{1b}[2J")["message"].as_str().unwrap().contains("problem"));
     eventually("the proxy is listed", || {
-        assert_eq!(report("proxy:7680"), json!({}));
+        assert_eq!(report("proxy:7680", "STALLED"), json!({}));
         let top = cluster.tollgate(&["top"]).stdout;
         let rows: Vec<_> = top.lines().filter(|row| row.starts_with("proxy:7680")).collect();
-        rows.len() == 1 && rows[0].split_whitespace().eq(["proxy:7680", "t/a", "25.0", "0", "-", "20%"])
+        rows.len() == 1
+            && rows[0].split_whitespace().eq(["proxy:7680", "t/a", "stalled", "25.0", "0", "-", "20%"])
     });
 
     cluster.wait_for(&format!("Dashboard: http://{}/", address_of(1)));
+    cluster.wait_for(&format!(
+        "http://127.0.0.1:{}/hubspot/acme/ for https://api.hubapi.com/",
+        cluster.base_port() + 5
+    ));
     let index = http(&cluster.http_addresses()[0], "GET /", "Accept: text/html\r\n", "");
     assert!(index.contains(&format!("<a href=\"http://{}/\">", address_of(1))), "{index}");
     let by_name = |address: &str| address.replace("127.0.0.1", "localhost");

@@ -6,8 +6,8 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-/// Ports that three nodes use, counted from the first one.
-const PORTS: [u16; 9] = [0, 1, 2, 10, 11, 12, 20, 21, 22];
+/// Ports that three nodes and a proxy use, counted from the first one.
+const PORTS: [u16; 11] = [0, 1, 2, 5, 7, 10, 11, 12, 20, 21, 22];
 
 /// A first port whose others are free, too, and given to no other test of this process. All are below those that systems give to outgoing
 /// connections: one of these could take a port before the node does that it is meant for.

@@ -11,7 +11,7 @@ use super::super::{
 pub const HEADINGS: [&str; 8] =
     ["RESOURCE", "STATE", "FULLEST LIMIT", "USED", "WAITING", "OLDEST", "SLOTS", "FAILED"];
 
-const PROXY_HEADINGS: [&str; 6] = ["PROXY", "UPSTREAM", "CALLS/S", "WAITING", "LONGEST", "CACHED"];
+const PROXY_HEADINGS: [&str; 7] = ["PROXY", "UPSTREAM", "HEALTH", "CALLS/S", "WAITING", "LONGEST", "CACHED"];
 
 /// The whole overview, for pipes.
 pub fn plain(overview: &GetOverviewResponse) -> String {
@@ -46,6 +46,7 @@ pub fn proxies(proxies: &[ProxyOverview]) -> Option<String> {
         [
             proxy.address,
             proxy.resource,
+            proxy.health,
             format!("{:.1}", proxy.calls_per_second),
             thousands(proxy.waiting),
             if proxy.waiting == 0 { "-".to_owned() } else { duration::human(proxy.longest_wait) },

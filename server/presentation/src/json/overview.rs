@@ -62,6 +62,7 @@ fn proxy(proxy: &ProxyOverview) -> Value {
         "cached_share": proxy.cached_share,
         "waiting": proxy.waiting,
         "longest_wait_seconds": seconds(proxy.longest_wait),
+        "health": proxy.health,
     })
 }
 

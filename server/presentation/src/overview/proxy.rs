@@ -21,11 +21,13 @@ pub struct ProxyRow {
     pub waiting: u64,
     /// How long the oldest of them has waited.
     pub longest_wait: Duration,
+    /// `working`, or what is wrong, such as `vendor unreachable`.
+    pub health: String,
 }
 
 impl From<&ProxyOverview> for ProxyRow {
     fn from(proxy: &ProxyOverview) -> ProxyRow {
-        let ProxyUpstream { resource, calls, cached, waiting, longest_wait } =
+        let ProxyUpstream { resource, calls, cached, waiting, longest_wait, problem } =
             proxy.upstream.clone().unwrap_or_default();
         let period = proxy.period.map(from_wire).filter(|period| !period.is_zero());
         ProxyRow {
@@ -35,6 +37,11 @@ impl From<&ProxyOverview> for ProxyRow {
             cached_share: cached as f64 / calls.max(1) as f64,
             waiting,
             longest_wait: longest_wait.map(from_wire).unwrap_or_default(),
+            health: if problem.is_empty() {
+                "working".to_owned()
+            } else {
+                problem.to_lowercase().replace('_', " ")
+            },
         }
     }
 }

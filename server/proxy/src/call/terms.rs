@@ -1,4 +1,4 @@
-//! What a permit is asked for, and how long the call may wait. A header counts more than the token, and that more than the route.
+//! What a permit is asked for, and how long the call may wait. A header counts more than the route. The token bounds both.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tollgate_definitions::duration;
 
-use crate::{proxy::Proxy, upstream::Upstream};
+use crate::{proxy::Proxy, refusal::Refusal, upstream::Upstream};
 
 /// An upstream is stalled if a call has waited this long, or if the last call's turn is this far away.
 const STALLED: Duration = Duration::from_secs(60);
@@ -14,15 +14,20 @@ impl Proxy {
     pub fn readiness(&self) -> Result<(), String> {
         let problems: Option<Vec<_>> =
             self.upstreams.values().map(|upstream| upstream.definition.problem()).collect();
-        problems.and_then(|problems| problems.into_iter().next()).map_or(Ok(()), Err)
+        problems
+            .and_then(|problems| problems.into_iter().next())
+            .map_or(Ok(()), |problem| Err(problem.message))
     }
 
     /// Whether calls to all upstreams get through, and a line about each.
     pub fn health(&self) -> (bool, String) {
         self.upstreams.values().fold((true, String::new()), |(all_work, text), upstream| {
             let state = state(upstream);
-            let line =
-                format!("{}: {}\n", upstream.resource(), state.as_ref().unwrap_or_else(|problem| problem));
+            let line = format!(
+                "{}: {}\n",
+                upstream.resource(),
+                state.as_ref().unwrap_or_else(|problem| &problem.message)
+            );
             (all_work && state.is_ok(), text + &line)
         })
     }
@@ -38,19 +43,20 @@ impl Proxy {
     }
 }
 
-fn state(upstream: &Upstream) -> Result<String, String> {
-    if let Some(problem) = upstream.definition.problem().or_else(|| upstream.pool.problem()) {
+pub(super) fn state(upstream: &Upstream) -> Result<String, Refusal> {
+    if let Some(problem) = upstream.definition.problem().or_else(|| upstream.last_failure.current()) {
         return Err(problem);
     }
     let backlog = upstream.waiters.backlog();
     let seconds = |time: Duration| duration::format(Duration::from_secs(time.as_secs()));
     let queue = format!("{} waiting, the longest for {}", backlog.waiting, seconds(backlog.longest_wait));
+    let stalled = |why| Err(Refusal::unavailable("STALLED", format!("stalled: {why}")));
     if backlog.blocked_for > Duration::MAX / 2 {
-        Err(format!("stalled: the last call was refused until an operator acts; {queue}"))
+        stalled(format!("the last call was refused until an operator acts; {queue}"))
     } else if backlog.blocked_for >= STALLED {
-        Err(format!("stalled: the next turn is {} away; {queue}", seconds(backlog.blocked_for)))
+        stalled(format!("the next turn is {} away; {queue}", seconds(backlog.blocked_for)))
     } else if backlog.longest_wait >= STALLED {
-        Err(format!("stalled: {queue}"))
+        stalled(queue)
     } else {
         Ok(format!("working: {queue}"))
     }

@@ -1,6 +1,7 @@
 //! What operators see of a proxy: headers on each answer, metrics, health, and reports to the cluster.
 
 mod health;
+mod last_failure;
 mod metrics;
 mod summary;
 
@@ -15,6 +16,7 @@ use tollgate_client::v1::{ProxyUpstream, ReportProxyRequest};
 use tracing::debug;
 
 pub use self::{
+    last_failure::LastFailure,
     metrics::{Counts, Metrics},
     summary::{Source, Summary},
 };
@@ -59,6 +61,7 @@ impl Proxy {
                     cached,
                     waiting,
                     longest_wait,
+                    problem: health::state(upstream).err().map_or("", |problem| problem.reason).to_owned(),
                 }
             });
             let report =

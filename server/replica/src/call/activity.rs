@@ -63,4 +63,7 @@ pub struct ProxyUpstream {
     /// How long the oldest has waited.
     #[n(4)]
     pub longest_wait: Nanos,
+    /// Why calls do not get through; empty if they do.
+    #[n(5)]
+    pub problem: String,
 }

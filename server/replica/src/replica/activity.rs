@@ -88,7 +88,14 @@ mod tests {
 
     fn report(address: &str, upstreams: usize) -> ProxyReport {
         let resource = ResourceName::new("a").unwrap();
-        let upstream = ProxyUpstream { resource, calls: 1, cached: 0, waiting: 0, longest_wait: Nanos::ZERO };
+        let upstream = ProxyUpstream {
+            resource,
+            calls: 1,
+            cached: 0,
+            waiting: 0,
+            longest_wait: Nanos::ZERO,
+            problem: String::new(),
+        };
         ProxyReport {
             address: address.to_owned(),
             period: Nanos::from_secs(1),

@@ -17,6 +17,7 @@ use crate::overview::{Position, Selection};
 const ADDRESS_BYTES: RangeInclusive<usize> = 1..=259;
 const PERIOD: RangeInclusive<Nanos> = Nanos::from_millis(1)..=Nanos::from_secs(3600);
 const UPSTREAMS_MAX: usize = 1_000;
+const PROBLEM_BYTES_MAX: usize = 32;
 
 /// Reads the request for a page.
 pub fn selection(request: v1::GetOverviewRequest) -> Result<Selection, Invalid> {
@@ -65,11 +66,19 @@ fn upstream(fields: &mut Fields, wire: &v1::ProxyUpstream) -> Option<ProxyUpstre
     let resource = fields.name("resource", ResourceName::new(&visible(&wire.resource)));
     let cached = fields.within("cached", wire.cached, 0..=wire.calls);
     let longest_wait = fields.span_or("longest_wait", wire.longest_wait, Nanos::ZERO);
+    let problem = &wire.problem;
+    if problem.len() > PROBLEM_BYTES_MAX || !problem.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'_')) {
+        fields.reject(
+            "problem",
+            format_args!("must be at most {PROBLEM_BYTES_MAX} capital letters and underscores"),
+        );
+    }
     Some(ProxyUpstream {
         resource: resource?,
         calls: wire.calls,
         cached,
         waiting: wire.waiting,
         longest_wait,
+        problem: problem.clone(),
     })
 }

@@ -67,13 +67,14 @@ function proxyTable(proxies) {
     cells: [
       proxy.address,
       link(proxy.resource),
+      el("span", { class: proxy.health === "working" ? "" : "state failing" }, proxy.health),
       proxy.calls_per_second.toFixed(1),
       number(proxy.waiting),
       proxy.waiting ? time(proxy.longest_wait_seconds) : "–",
       `${Math.round(100 * proxy.cached_share)} %`,
     ],
   }));
-  return table("Proxies", ["Proxy", "Upstream", "Calls a second", "Waiting", "Longest wait", "From the cache"], rows);
+  return table("Proxies", ["Proxy", "Upstream", "Health", "Calls a second", "Waiting", "Longest wait", "From the cache"], rows);
 }
 
 function link(name) {

@@ -13,9 +13,13 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Ticket {
     /// The call was not sent. `NotSent` would tell the cluster that callers send late, and it would lower the rate for a minute.
-    pub fn give_back(mut self) {
+    ///
+    /// It waits until the cluster knows, or the call's next request could be denied because of this very permit.
+    pub async fn give_back(mut self) {
         if let Some(permit) = self.permit.take() {
-            self.without_amounts(permit.release().outcome(Outcome::Unknown).cost(0)).detach();
+            let release = self.without_amounts(permit.release().outcome(Outcome::Unknown).cost(0));
+            // If that fails, the permit stays spent.
+            let _ = release.deadline(REPORT_DEADLINE).send().await;
         } else {
             debug!(permit = self.id, "a share of a permit was not used, and stays spent");
         }

@@ -1,0 +1,44 @@
+"""What operators see when calls do not get through."""
+
+from processes import eventually, tollgate
+from rig import ROOMY
+
+
+def shows(rig, proxy, health):
+    def in_top():
+        rows = tollgate("top", f"--nodes={rig.cluster.nodes}", "--timeout=60s").splitlines()
+        return any(f":{proxy.address.split(':')[1]} " in row and health in row for row in rows)
+
+    assert proxy.watch("/healthz").status == (200 if health == "working" else 503)
+    return eventually(in_top)
+
+
+def test_failures_of_the_vendor_are_named(rig):
+    proxy = rig.start(ROOMY, "", "--vendor-timeout=200ms", "--max-wait=0s")
+    rig.hold_answers()
+    assert proxy.call().headers["tollgate-error"] == "VENDOR_TIMEOUT"
+    rig.vendor.shutdown()
+    rig.vendor.socket.close()
+    assert eventually(lambda: proxy.call().headers["tollgate-error"] == "VENDOR_UNREACHABLE")
+    assert b"cannot connect" in proxy.watch("/healthz").body
+    assert "calls do not reach the vendor" in proxy.log.read_text()
+    assert 'source="proxy",status="5xx"}' in proxy.watch("/metrics").body.decode()
+    assert shows(rig, proxy, "vendor unreachable")
+
+
+def test_a_proxy_is_unhealthy_while_only_an_operator_can_help(rig):
+    credential = f'[[upstream.credential]]\nkey = "known"\nfile = "{rig.secret("token", "pat")}"'
+    proxy = rig.start('keys = ["known", "forgotten"]' + ROOMY, credential)
+    assert proxy.call(tollgate_key="forgotten").headers["tollgate-error"] == "MISCONFIGURED"
+    assert b"forgotten" in proxy.watch("/healthz").body
+    assert shows(rig, proxy, "misconfigured")
+    assert proxy.call(tollgate_key="known").status == 200
+    assert proxy.call(tollgate_key="invented").status == 400
+    assert shows(rig, proxy, "working")
+
+
+def test_a_proxy_is_unhealthy_if_the_cluster_lets_it_read_but_grants_nothing(rig):
+    reader = rig.cluster.command("token", "create", "reading-proxy", "--resource=**", "--allow=reading")
+    proxy = rig.start(ROOMY, "", f"--token-file={rig.secret('token', reader['secret'])}")
+    assert proxy.call().status == 503
+    assert (proxy.watch("/healthz").status, proxy.watch("/readyz").status) == (503, 200)
