@@ -1,6 +1,7 @@
 """A vendor whose answers a test writes, a resource, and proxies in front of it."""
 
 import itertools
+import socket
 import subprocess
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -10,6 +11,7 @@ from dataclasses import dataclass
 from email.message import Message
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -45,8 +47,11 @@ class Call(BaseHTTPRequestHandler):
         self.end_headers()
 
     def answer(self, body: bytes = b"{}", status: int = 200, headers: Mapping[str, str] = {}) -> None:
+        """In one write: the proxy streams a body that comes long after its head."""
+        connection, self.wfile = self.wfile, BytesIO()
         self.begin(status, {"content-length": str(len(body)), **headers})
-        self.wfile.write(b"" if self.command == "HEAD" else body)
+        head, self.wfile = self.wfile.getvalue(), connection
+        self.wfile.write(head if self.command == "HEAD" else head + body)
 
     def stream(self, parts: Iterator[bytes], headers: Mapping[str, str] = {}, end: bytes = b"0\r\n\r\n") -> None:
         self.begin(200, {"transfer-encoding": "chunked", **headers})
@@ -94,6 +99,12 @@ class RunningProxy:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         connection.request(method, path if path.startswith("/_") else self.prefix + path, body, named)
         return connection
+
+    def send_raw(self, request: str) -> socket.socket:
+        host, port = self.address.split(":")
+        caller = socket.create_connection((host, int(port)), PATIENCE_S)
+        caller.sendall(request.encode())
+        return caller
 
     def call(self, path: str = "/", method: str = "GET", body: bytes | None = None, **headers: str) -> Answer:
         with self.send(path, method, body, **headers).getresponse() as response:
@@ -147,6 +158,9 @@ class Rig(ExitStack):
 
     def has_calls(self, count: int) -> bool:
         return eventually(lambda: len(self.vendor.calls) == count)
+
+    def has_queued(self, count: int) -> bool:
+        return eventually(lambda: self.cluster.command("resource", "usage", self.resource)["waiting"] == count)
 
     def has_used(self, limit: str, amount: int) -> bool:
         return eventually(lambda: self.cluster.used(self.resource)[limit] == amount)

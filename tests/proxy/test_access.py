@@ -2,7 +2,6 @@
 
 import os
 import signal
-import socket
 import subprocess
 
 import pytest
@@ -61,6 +60,7 @@ def test_a_caller_with_a_token_waits_for_a_cluster_that_is_away(rig):
     try:
         for node in rig.cluster.processes.values():
             node.send_signal(signal.SIGSTOP)
+            os.waitpid(node.pid, os.WUNTRACED)
         patient = rig.later(proxy.call, "/patient", x_api_key=mine)
         assert proxy.call(x_api_key=mine, tollgate_max_wait="0").headers["tollgate-error"] == "CLUSTER_UNAVAILABLE"
     finally:
@@ -92,11 +92,12 @@ def test_what_cannot_be_counted_is_refused(rig):
         (f"POST {proxy.prefix}/ HTTP/1.1\r\norigin: https://page.example", 403, "web pages"),
         (f"GET {proxy.prefix}/ HTTP/1.1\r\nsec-fetch-site: cross-site", 403, "web pages"),
     ]:
-        with socket.create_connection(tuple(proxy.address.split(":")), PATIENCE_S) as caller:
-            caller.sendall(f"{request}\r\nhost: localhost\r\nconnection: close\r\n\r\n".encode())
+        with proxy.send_raw(f"{request}\r\nhost: localhost\r\nconnection: close\r\n\r\n") as caller:
             answer = caller.makefile("rb").read().decode()
         assert answer.startswith(f"HTTP/1.1 {status}"), answer
         assert words in answer
+        assert "tollgate-source: proxy" in answer
+    assert proxy.call(**{f"x-{number}": "" for number in range(101)}).status == 431
     assert b"--allowed-host" in proxy.call(host="rebound.example").body
     assert rig.vendor.calls == []
 
@@ -106,6 +107,7 @@ def test_a_name_with_a_private_address_is_refused_when_it_connects(rig):
     refused = proxy.call()
     assert (refused.status, rig.vendor.calls) == (503, [])
     assert b"--allow-private" in refused.body
+    assert b"--allow-private" in proxy.watch("/healthz").body
     assert rig.has_used("calls", 0)
 
 
@@ -138,6 +140,8 @@ UPSTREAM = '[[upstream]]\nresource = "a/b"\norigin = "http://localhost:9"\n'
         (["salesforce/acme"], None, "salesforce/acme=https://"),
         (["HubSpot/Acme"], None, "lower-case"),
         (["a/b=http://127.0.0.1:9"], None, "--allow-private"),
+        (["--allowed-host=gate.example:7680"], UPSTREAM, "without a port"),
+        (["--listen=7680"], UPSTREAM, "such as 127.0.0.1:7680"),
         (["a/b=http://localhost:9"], UPSTREAM, "two upstreams"),
         ([], UPSTREAM + "alow_private = true", "line 4"),
         ([], UPSTREAM + 'preset = "hubspt"', "tollgate preset list"),

@@ -18,7 +18,7 @@ class Times(NamedTuple):
 
 def slow_call(rig, body, *flags):
     limits = ONE_SLOT + window("slow", 1, "100s") + "resolution = 1000"
-    proxy = rig.start(f'dispatch_tolerance = "{TOLERANCE_S}s"{limits}', "", "--max-wait=0s", *flags)
+    proxy = rig.start(f'dispatch_tolerance = "{TOLERANCE_S}s"{limits}', "", "--max-wait=30s", *flags)
     time.sleep(TOLERANCE_S)  # A cluster counts no call from earlier than its own start plus the tolerance.
     rig.hold_answers()
     began = time.monotonic()

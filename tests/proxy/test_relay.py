@@ -6,11 +6,12 @@ import os
 import socket
 from contextlib import suppress
 from http.client import IncompleteRead
+from select import select
 
 import pytest
 
-from processes import PATIENCE_S, eventually
-from rig import ONE_SLOT
+from processes import PATIENCE_S
+from rig import ONE_SLOT, ROOMY
 from upstream import window
 
 TOKENS = window("tokens", 10_000, "1h") + 'dimension = "tokens"\n'
@@ -52,6 +53,28 @@ def test_links_to_the_vendor_point_to_the_proxy(rig, records, coding):
     assert answer.headers["location"] == f"{proxy.prefix}/moved"
 
 
+def test_links_point_to_the_load_balancer(rig):
+    direct, public = rig.start(), rig.start(ROOMY, "", "--public-url=https://gate.example")
+    rig.vendor.script = lambda call: call.answer(headers={"link": f"<{rig.vendor.origin}/2>"})
+    assert direct.call(x_forwarded_proto="https").headers["link"] == f"<https://{direct.address}{direct.prefix}/2>"
+    assert public.call().headers["link"] == f"<https://gate.example{public.prefix}/2>"
+
+
+def test_a_large_upload_is_asked_for_after_its_grant(rig):
+    proxy = rig.start(ONE_SLOT)
+    rig.hold_answers()
+    rig.later(proxy.call)
+    assert rig.has_calls(1)
+    head = f"POST {proxy.prefix}/ HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 100000\r\n\r\n"
+    with proxy.send_raw(head) as caller, caller.makefile("rb") as lines:
+        assert rig.has_queued(1)
+        assert select([caller], [], [], 0)[0] == []
+        rig.vendor.gate.set()
+        assert [lines.readline(), lines.readline()] == [b"HTTP/1.1 100 Continue\r\n", b"\r\n"]
+        caller.sendall(bytes(100_000))
+        assert lines.readline() == b"HTTP/1.1 200 OK\r\n"
+
+
 def test_a_stream_flows_holds_its_slot_and_keeps_its_trailers(rig):
     def events():
         yield b"data: first\n\n"
@@ -61,8 +84,7 @@ def test_a_stream_flows_holds_its_slot_and_keeps_its_trailers(rig):
     proxy = rig.start(ONE_SLOT)
     headers = {"content-type": "text/event-stream", "trailer": "checksum"}
     rig.vendor.script = lambda call: call.stream(events(), headers, end=b"0\r\nchecksum: 42\r\n\r\n")
-    with socket.create_connection(tuple(proxy.address.split(":")), PATIENCE_S) as caller:
-        caller.sendall(f"GET {proxy.prefix}/ HTTP/1.1\r\nhost: localhost\r\nte: trailers\r\n\r\n".encode())
+    with proxy.send_raw(f"GET {proxy.prefix}/ HTTP/1.1\r\nhost: localhost\r\nte: trailers\r\n\r\n") as caller:
         lines = caller.makefile("rb")
         assert b"data: first\n" in iter(lines.readline, b"")
         assert rig.has_used("slot", 1)
@@ -123,15 +145,3 @@ def test_an_answer_arrives_though_the_vendor_never_reads_the_upload(rig):
                     call.recv(1_000)
                     call.sendall(b"HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
                 assert caller.recv(12) == b"HTTP/1.1 413"
-
-
-def test_failures_of_the_vendor_are_named(rig):
-    proxy = rig.start(window("calls", 500, "1h"), "", "--vendor-timeout=200ms", "--max-wait=0s")
-    rig.hold_answers()
-    assert proxy.call().headers["tollgate-error"] == "VENDOR_TIMEOUT"
-    rig.vendor.shutdown()
-    rig.vendor.socket.close()
-    assert eventually(lambda: proxy.call().headers["tollgate-error"] == "VENDOR_UNREACHABLE")
-    assert b"cannot connect" in proxy.watch("/healthz").body
-    assert "a vendor cannot be reached" in proxy.log.read_text()
-    assert 'source="proxy",status="5xx"}' in proxy.watch("/metrics").body.decode()

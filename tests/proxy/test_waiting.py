@@ -51,28 +51,40 @@ def test_the_calls_that_wait_in_other_proxies_count_too(rig):
     proxy, other = (rig.start(window("slow", 1, "20m"), "", "--max-wait=50m") for _ in range(2))
     proxy.call()
     with closing(proxy.send("/first")), closing(proxy.send("/second")):
-        assert eventually(lambda: rig.cluster.command("resource", "usage", rig.resource)["waiting"] == 2)
+        assert rig.has_queued(2)
         refused = other.call("/third")
     assert refused.status == 429
     assert 3_500 < int(refused.headers["retry-after"]) < 3_700
 
 
 def test_urgent_calls_go_first_and_callers_that_hang_up_leave(rig):
-    proxy = rig.start(ONE_SLOT + ROOMY)
+    route = '[[upstream.route]]\npath = "/low"\npriority = "low"'
+    proxy = rig.start('dispatch_tolerance = "5m"' + ONE_SLOT + ROOMY, route)
     rig.hold_answers()
     answers = [rig.later(proxy.call, "/first")]
     assert rig.has_calls(1)
-    answers.append(rig.later(proxy.call, "/low", tollgate_priority="low"))
-    assert proxy.has_waiting(1)
-    gone = proxy.send("/gone", "POST", iter([b"{}"]), tollgate_priority="high")
-    answers.append(rig.later(proxy.call, "/high", tollgate_priority="HIGH"))
+    answers.append(rig.later(proxy.call, "/low"))
+    assert rig.has_queued(1)
+    answers.append(rig.later(proxy.call, "/medium"))
+    head = f"POST {proxy.prefix}/gone HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"
+    with proxy.send_raw(head + "2\r\n{}\r\n0\r\n\r\n"):
+        assert rig.has_queued(3)
+        answers.append(rig.later(proxy.call, "/high", tollgate_priority="HIGH"))
+        assert rig.has_queued(4)
     assert proxy.has_waiting(3)
-    gone.close()
-    assert proxy.has_waiting(2)
+    assert rig.has_queued(3)
     rig.vendor.gate.set()
-    assert [answer.result().status for answer in answers] == [200, 200, 200]
-    assert rig.vendor.paths() == ["/first", "/high", "/low"]
+    assert [answer.result().status for answer in answers] == [200] * 4
+    assert rig.vendor.paths() == ["/first", "/high", "/medium", "/low"]
     assert float(answers[1].result().headers["tollgate-waited"]) > 0
+
+
+def test_a_route_names_the_consumer_and_bounds_the_wait(rig):
+    route = '[[upstream.route]]\npath = "/import"\nconsumer = "bulk"\nmax_wait = "1m"'
+    proxy = rig.start(window("slow", 1, "20m") + 'scope = "consumer"', route, "--max-wait=50m")
+    assert [proxy.call(path).status for path in ("/import", "/other", "/import")] == [200, 200, 429]
+    assert proxy.call("/import", tollgate_consumer="crm").status == 200
+    assert proxy.call("/other", tollgate_consumer="bulk", tollgate_max_wait="1m").status == 429
 
 
 def test_only_what_is_idempotent_and_small_is_tried_again(rig):

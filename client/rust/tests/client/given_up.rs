@@ -253,6 +253,9 @@ async fn what_was_granted_unheard_is_asked_for_until_that_is_decided() {
         _ => Err(refusal(Code::Unavailable, "OUTCOME_UNKNOWN")),
     });
     let waiting = node.client().acquire("r").wait_up_to(LEASE);
-    assert!(tokio::time::timeout(Duration::from_millis(500), waiting).await.is_err());
+    tokio::select! {
+        decided = waiting => panic!("{decided:?}"),
+        () = eventually(|| node.script().held == 1) => {}
+    }
     eventually(|| node.script().releases.iter().any(|release| release.permit_id == "unheard")).await;
 }
