@@ -162,16 +162,16 @@ def test_an_alert_says_that_nobody_leads(up: str, leads: str, fires: bool, tmp_p
 
 
 @pytest.mark.parametrize(
-    ("refusals", "alerts"),
+    ("wait", "alerts"),
     [
-        pytest.param("3x4 4x55", ["TollgateVendorRefusesCalls"], id="a long Retry-After"),
-        pytest.param("_x5 1x55", ["TollgateVendorRefusesCalls"], id="the first refusal"),
-        pytest.param("3x60", ["TollgateQueueIsLong", "TollgateWorkIsSlow"], id="an operator's pause"),
+        pytest.param("_x5 3600-60x55", ["TollgateVendorRefusesCalls"], id="a long Retry-After"),
+        pytest.param("_", ["TollgateQueueIsLong", "TollgateWorkIsSlow"], id="an operator's pause"),
     ],
 )
-def test_a_vendor_that_stops_all_calls_raises_one_alert(refusals: str, alerts: list[str], tmp_path: pathlib.Path) -> None:
+def test_a_vendor_that_stops_all_calls_raises_one_alert(wait: str, alerts: list[str], tmp_path: pathlib.Path) -> None:
     values = {
-        'tollgate_vendor_calls_total{outcome="throttled",resource="a"}': refusals,
+        'tollgate_vendor_calls_total{outcome="throttled",resource="a"}': "3x4 4x55",
+        'tollgate_vendor_wait_seconds{resource="a"}': wait,
         'tollgate_grants_total{resource="a"}': "0+1000x4 5000x55",
         'tollgate_stopped{key="",reason="paused",resource="a"}': "_x5 1x55",
         'tollgate_waiting{resource="a"}': "0x4 2000x55",

@@ -55,9 +55,10 @@ impl Collector for Gauges {
 
 fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting, .. }: Figures) -> fmt::Result {
     let (mut limits, mut stopped, mut paced) = (Fullest::default(), Vec::new(), Vec::new());
-    let mut refused = Vec::new();
+    let (mut refused, mut held) = (Vec::new(), Vec::new());
     for of in resources.figures() {
         refused.extend(of.refused_wait.map(|wait| (of.name.clone(), wait)));
+        held.extend(of.vendor_wait.map(|wait| (of.name.clone(), wait)));
         for (limit, period) in of.limits {
             for figures in limit.counters {
                 let (resource, limit) = (of.name.clone(), limit.limit.clone());
@@ -90,17 +91,23 @@ fn encode(encoder: &mut DescriptorEncoder, Figures { resources, waiting, .. }: F
         None,
         paces,
     )?;
-    encode_refused(encoder, refused)?;
+    let help =
+        "The longest wait of calls that the vendor refused while others go on; 0 while they are only paced";
+    encode_waits(encoder, "refused_calls_wait", help, refused)?;
+    encode_waits(encoder, "vendor_wait", "How much longer the vendor holds all calls, while it does", held)?;
     encode_queue(encoder, waiting)
 }
 
-fn encode_refused(encoder: &mut DescriptorEncoder, mut refused: Vec<(ResourceName, Nanos)>) -> fmt::Result {
-    refused.sort_by_key(|(_, wait)| std::cmp::Reverse(*wait));
-    let waits = refused.iter().take(SERIES_MAX);
+fn encode_waits(
+    encoder: &mut DescriptorEncoder,
+    name: &str,
+    help: &str,
+    mut waits: Vec<(ResourceName, Nanos)>,
+) -> fmt::Result {
+    waits.sort_by_key(|(_, wait)| std::cmp::Reverse(*wait));
+    let waits = waits.iter().take(SERIES_MAX);
     let waits = waits.map(|(resource, wait)| ([("resource", text(resource))], seconds(*wait)));
-    let help =
-        "The longest wait of calls that the vendor refused while others go on; 0 while they are only paced";
-    gauge(encoder, "refused_calls_wait", help, Some(&Unit::Seconds), waits)
+    gauge(encoder, name, help, Some(&Unit::Seconds), waits)
 }
 
 fn encode_queue(

@@ -97,6 +97,28 @@ fn a_gauge_has_the_wait_until_the_resource_is_resumed() {
 }
 
 #[test]
+fn a_gauge_tells_when_the_vendor_holds_every_key() {
+    let cluster = Cluster::start();
+    cluster.define(&METHODS.replace("[[resource.limit]]", "keys = ['a', 'b']\n[[resource.limit]]"));
+    let refuse = |key: &'static str| {
+        cluster.with_client(async |client| {
+            let permit = client.acquire("test/methods").key(key).await.unwrap();
+            permit.release().answer("hubspot", Answer::new(429).header("Retry-After", "1800")).await.unwrap();
+        });
+    };
+    let count = |series| values(&scrape(&cluster), series).len();
+    let held = r#"tollgate_vendor_wait_seconds{resource="test/methods"}"#;
+    let paused = r#"tollgate_stopped{resource="test/methods",key="b",reason="paused"}"#;
+    refuse("a");
+    cluster.tollgate(&["resource", "pause", "test/methods", "--key", "b"]).expect(0, "paused");
+    eventually("every node knows of the operator's pause", || count(paused) == 3);
+    assert_eq!(count(held), 0);
+    cluster.tollgate(&["resource", "resume", "test/methods", "--key", "b"]).expect(0, "");
+    refuse("b");
+    eventually("every node has the gauge", || count(held) == 3);
+}
+
+#[test]
 fn a_plan_is_held_up_by_the_refusal() {
     let cluster = with_search_held();
     let plan = ["plan", "--records", "10", "--step", "test/methods:search", "--step", "test/methods:get"];

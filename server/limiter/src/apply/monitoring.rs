@@ -31,6 +31,8 @@ pub struct ResourceFigures {
     pub has_circuit_failures: bool,
     /// The longest wait of calls that the vendor refused while others go on; zero if they are only paced, none if there are none.
     pub refused_wait: Option<Nanos>,
+    /// How much longer the vendor holds all calls, with every key; none if it does not.
+    pub vendor_wait: Option<Nanos>,
 }
 
 impl Limiter {
@@ -82,6 +84,7 @@ fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
             .filter_map(|condition| Some((condition.key, condition.pace?)))
             .collect(),
         refused_wait: waits.max(),
+        vendor_wait: keys.iter().map(|key| state.availability.vendor_wait(key, now.cluster)).min().flatten(),
     }
 }
 

@@ -94,6 +94,12 @@ impl Availability {
         })
     }
 
+    /// How much longer the vendor holds all calls with the key, whatever operators have ordered.
+    pub(crate) fn vendor_wait(&self, key: &Label, now: ClusterTime) -> Option<Nanos> {
+        let own = self.keys.get(key).map(|own| &own.vendor_pause);
+        own.into_iter().chain([&self.vendor_pause]).filter_map(|pause| left(pause, now)?.left).max()
+    }
+
     /// The key's state: active, draining or disabled.
     pub(crate) fn state(&self, key: &Label) -> KeyState {
         self.keys.get(key).map_or(KeyState::Active, |own| own.state)
