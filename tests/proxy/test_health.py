@@ -14,14 +14,14 @@ def shows(rig, proxy, health):
 
 
 def test_failures_of_the_vendor_are_named(rig):
-    proxy = rig.start(ROOMY, "", "--vendor-timeout=200ms", "--max-wait=0s")
+    proxy = rig.start(ROOMY, "", "--vendor-timeout=200ms")
     rig.hold_answers()
-    assert proxy.call().headers["tollgate-error"] == "VENDOR_TIMEOUT"
+    assert proxy.call("/", "POST").headers["tollgate-error"] == "VENDOR_TIMEOUT"
     rig.vendor.shutdown()
     rig.vendor.socket.close()
-    assert eventually(lambda: proxy.call().headers["tollgate-error"] == "VENDOR_UNREACHABLE")
+    assert eventually(lambda: proxy.call("/", "POST").headers["tollgate-error"] == "VENDOR_UNREACHABLE")
     assert b"cannot connect" in proxy.watch("/healthz").body
-    assert "calls do not reach the vendor" in proxy.log.read_text()
+    assert "calls do not get through" in proxy.log.read_text()
     assert 'source="proxy",status="5xx"}' in proxy.watch("/metrics").body.decode()
     assert shows(rig, proxy, "vendor unreachable")
 

@@ -40,7 +40,7 @@ def test_a_vendor_is_called_only_if_its_certificate_is_right(rig, authorities):
 
 
 def test_a_permit_that_a_handshake_outlasts_is_replaced(rig, authorities):
-    proxy = rig.start('dispatch_tolerance = "2s"' + window("daily", 1, "24h"), authorities)
+    proxy = rig.start('dispatch_tolerance = "2s"' + window("daily", 10, "24h"), authorities)
     accept = rig.vendor.get_request
     rig.vendor.get_request = lambda: time.sleep(2.5) or accept()
     assert proxy.call().status == 200

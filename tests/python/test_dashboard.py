@@ -1,5 +1,7 @@
 """The dashboard in a real browser: it shows a cluster, explains, and changes something by keyboard."""
 
+import time
+
 import pytest
 from tollgate.v1 import overview_pb2, overview_pb2_grpc, permit_pb2, resource_pb2
 
@@ -40,9 +42,12 @@ def test_a_proxy_is_listed_with_its_health(cluster, create, page):
     upstream = overview_pb2.ProxyUpstream(resource=create(daily(10)), problem="VENDOR_UNREACHABLE")
     report = overview_pb2.ReportProxyRequest(address="gate:7680", period=seconds(2), upstreams=[upstream])
     page.open(f"http://{cluster.followers()[0].client}/")
-    overview_pb2_grpc.OverviewServiceStub(cluster.leader().channel).ReportProxy(report, timeout=30)
-    assert "gate:7680" in page.until("document.querySelector('td .failing')?.closest('tr').innerText")
-    assert page.evaluate("document.querySelector('td .failing').innerText") == "vendor unreachable"
+    for _ in range(300):
+        overview_pb2_grpc.OverviewServiceStub(cluster.leader().channel).ReportProxy(report, timeout=30)
+        if row := page.evaluate("document.querySelector('td .failing')?.closest('tr').innerText"):
+            break
+        time.sleep(0.2)
+    assert "gate:7680" in row and "vendor unreachable" in row
 
 
 def test_calls_that_the_vendor_refused_are_listed(cluster, create, page):

@@ -83,6 +83,10 @@ impl From<Error> for Refusal {
             Error::NotFound { .. } => {
                 Refusal::misconfigured(format!("{message}; define it with `tollgate resource apply`"))
             }
+            // Callers with other subjects or consumers still get permits.
+            error if error.reason().as_deref() == Some("TOO_MANY_SCOPE_VALUES") => {
+                Refusal::unavailable("TOO_MANY_SCOPE_VALUES", message)
+            }
             error if error.is_temporary() => Refusal::unavailable("CLUSTER_UNAVAILABLE", message),
             _ => Refusal::misconfigured(format!("the cluster refuses the proxy: {message}")),
         }

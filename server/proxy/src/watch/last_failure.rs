@@ -1,4 +1,4 @@
-//! Why the last call did not reach its vendor, if the cause was not in the call itself.
+//! Why calls do not get through to the vendor, if the cause is not in the calls themselves.
 
 use std::time::Duration;
 
@@ -8,8 +8,6 @@ use tracing::warn;
 
 use crate::refusal::Refusal;
 
-const REASONS: [&str; 4] = ["VENDOR_UNREACHABLE", "CLUSTER_UNAVAILABLE", "MISCONFIGURED", "TOO_LATE"];
-
 /// Without further calls, nobody knows whether the cause is still there.
 const COUNTS_FOR: Duration = Duration::from_secs(300);
 
@@ -17,35 +15,76 @@ const COUNTS_FOR: Duration = Duration::from_secs(300);
 const QUIET_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub struct LastFailure(Mutex<Option<Failure>>);
+pub struct LastFailure(Mutex<State>);
 
-struct Failure {
-    refusal: Refusal,
-    at: Instant,
-    is_over: bool,
+#[derive(Default)]
+struct State {
+    last: Option<(Instant, Refusal)>,
+    /// Failures since a call got through.
+    in_a_row: u32,
 }
 
 impl LastFailure {
     pub fn note(&self, resource: &str, refusal: &Refusal) {
-        if !REASONS.contains(&refusal.reason) {
+        let counts_from = match refusal.reason {
+            "VENDOR_UNREACHABLE" | "CLUSTER_UNAVAILABLE" | "MISCONFIGURED" | "TOO_LATE" => 1,
+            // One of these may be a caller's slow query.
+            "VENDOR_TIMEOUT" | "VENDOR_FAILED" => 3,
+            _ => return,
+        };
+        let mut state = self.0.lock();
+        state.in_a_row = state.in_a_row.saturating_add(1);
+        if state.in_a_row < counts_from {
+            state.last = None;
             return;
         }
-        let failure = Failure { refusal: refusal.clone(), at: Instant::now(), is_over: false };
-        let before = self.0.lock().replace(failure);
-        if before.is_none_or(|it| it.refusal.reason != refusal.reason || it.at.elapsed() > QUIET_FOR) {
-            warn!(resource, problem = refusal.message, "calls do not reach the vendor");
+        let before = state.last.replace((Instant::now(), refusal.clone()));
+        drop(state);
+        if before.is_none_or(|(at, before)| before.reason != refusal.reason || at.elapsed() > QUIET_FOR) {
+            warn!(resource, problem = refusal.message, "calls do not get through");
         }
     }
 
-    /// The vendor has answered a call.
-    pub fn end(&self) {
-        if let Some(failure) = &mut *self.0.lock() {
-            failure.is_over = true;
+    pub fn vendor_answered(&self) {
+        self.0.lock().in_a_row = 0;
+    }
+
+    /// With an answer from the cache.
+    pub fn cluster_answered(&self) {
+        let mut state = self.0.lock();
+        if state.last.take_if(|(_, last)| last.reason == "CLUSTER_UNAVAILABLE").is_some() {
+            state.in_a_row = 0;
         }
     }
 
     pub(super) fn current(&self) -> Option<Refusal> {
-        let last = self.0.lock();
-        last.as_ref().filter(|it| !it.is_over && it.at.elapsed() < COUNTS_FOR).map(|it| it.refusal.clone())
+        let state = self.0.lock();
+        let last = state.last.as_ref().filter(|(at, _)| state.in_a_row > 0 && at.elapsed() < COUNTS_FOR);
+        last.map(|(_, refusal)| refusal.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_count_until_what_failed_has_answered() {
+        let failure = LastFailure::default();
+        let after = |reason| {
+            failure.note("a", &Refusal::unavailable(reason, ""));
+            failure.current().is_some()
+        };
+        assert_eq!(
+            ["RATE_LIMITED", "TOO_MANY_SCOPE_VALUES", "CLUSTER_UNAVAILABLE"].map(after),
+            [false, false, true]
+        );
+        failure.cluster_answered();
+        assert!(failure.current().is_none());
+        assert_eq!(["VENDOR_TIMEOUT", "VENDOR_FAILED", "VENDOR_TIMEOUT"].map(after), [false, false, true]);
+        failure.cluster_answered();
+        assert!(failure.current().is_some());
+        failure.vendor_answered();
+        assert!(failure.current().is_none() && !after("VENDOR_TIMEOUT"));
     }
 }

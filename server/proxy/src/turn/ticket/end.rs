@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tokio::time::timeout;
 use tollgate_client::{Observation, Outcome, Permit, Release, Report, Understood};
 use tracing::debug;
 
@@ -11,6 +12,9 @@ use crate::call::Labels;
 /// How long a failure is held back until the fleet knows of it: longer than a failover.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 
+/// How long the cluster may be away before a permit that was not used stays spent.
+const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(30);
+
 impl Ticket {
     /// The call was not sent. `NotSent` would tell the cluster that callers send late, and it would lower the rate for a minute.
     ///
@@ -18,8 +22,8 @@ impl Ticket {
     pub async fn give_back(mut self) {
         if let Some(permit) = self.permit.take() {
             let release = self.without_amounts(permit.release().outcome(Outcome::Unknown).cost(0));
-            // If that fails, the permit stays spent.
-            let _ = release.deadline(REPORT_DEADLINE).send().await;
+            // The release goes on after the timeout.
+            let _ = timeout(REPORT_DEADLINE, release.deadline(GIVE_BACK_DEADLINE).send()).await;
         } else {
             debug!(permit = self.id, "a share of a permit was not used, and stays spent");
         }
