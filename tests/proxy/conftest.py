@@ -1,5 +1,6 @@
 """One cluster for all tests."""
 
+import gc
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +14,12 @@ from rig import Rig  # noqa: E402
 
 # Every call of these tests stays on this machine.
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"
+
+
+@pytest.fixture(autouse=True)
+def short_collections() -> None:
+    """Looking through the SDKs for garbage takes seconds on a busy machine, and the proxy closes a new connection after five."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
