@@ -8,6 +8,7 @@ import httpx2
 import pytest
 import requests
 from fake import Error
+from urllib3 import Retry
 from vendor import Vendor
 
 import tollgate_client as tollgate
@@ -89,6 +90,30 @@ def test_the_option_then_the_grant_then_the_method_allow_a_retry(node, client, m
 
     node._answer = answer
     wrapped(client, 503, retries=QUICK, idempotent=option).request(method, "/", headers=headers)
+    assert len(node.of("AcquirePermit")) == tries
+
+
+@pytest.mark.parametrize("way", ["stream"], indirect=True)
+@pytest.mark.parametrize(
+    ("settings", "granted", "tries"),
+    [({}, False, 1), ({}, True, 2), ({"allowed_methods": ["PUT"]}, False, 2), ({"read": 0}, True, 1)],
+    ids=str,
+)
+def test_only_explicit_settings_of_urllib3_override_the_route(node, client, monkeypatch, settings, granted, tries):
+    def answer(name, message):
+        if name == "AcquirePermit":
+            return {"granted": node._carry_out(name, message)["granted"] | {"idempotent": granted}}
+        return None
+
+    def time_out(*_, **__):
+        raise requests.ReadTimeout
+
+    node._answer = answer
+    monkeypatch.setattr(requests.adapters.HTTPAdapter, "send", time_out)
+    session = requests.Session()
+    session.mount("http://", Adapter(client, "a", max_retries=Retry(total=1, backoff_factor=0.001, **settings)))
+    with pytest.raises(requests.ReadTimeout):
+        session.put("http://vendor")
     assert len(node.of("AcquirePermit")) == tries
 
 

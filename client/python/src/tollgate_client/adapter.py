@@ -87,10 +87,12 @@ def _retries(given: int | Retry) -> Retries | int:
     if not isinstance(given, Retry):
         return given
     total = given.total if isinstance(given.total, int) else 10
-    return Retries(tries=int(total) + 1, base=given.backoff_factor or Retries.base, delay_max=given.backoff_max)
+    base = given.backoff_factor or Retries.base
+    return Retries(tries=int(total) + 1, base=base, delay_max=given.backoff_max, on_timeouts=given.read != 0)
 
 
 def _idempotent(given: int | Retry, idempotent: Idempotent) -> Idempotent:
-    if idempotent is not None or not isinstance(given, Retry):
+    """The default methods of urllib3 are not the user's choice, so they do not override the preset's route."""
+    if idempotent is not None or not isinstance(given, Retry) or given.allowed_methods is Retry.DEFAULT_ALLOWED_METHODS:
         return idempotent
     return True if given.allowed_methods is None else given.allowed_methods
