@@ -20,7 +20,7 @@ const (
 
 // waitsEnd returns the time at which a request must stop waiting for permits, or zero if it has no timeout. The context's deadline
 // includes http.Client.Timeout. The SDKs of OpenAI and Anthropic state their timeouts in headers.
-func waitsEnd(request *http.Request) time.Time {
+func waitsEnd(request *http.Request, options Request) time.Time {
 	timeout := Forever
 	if deadline, hasDeadline := request.Context().Deadline(); hasDeadline {
 		timeout = time.Until(deadline)
@@ -32,6 +32,10 @@ func waitsEnd(request *http.Request) time.Time {
 	}
 	if timeout == Forever {
 		return time.Time{}
+	}
+	if options.NotIdempotent || !options.Idempotent && !isIdempotent(request) {
+		// Leave half of the timeout to the vendor, because an SDK would send the request again after a timeout.
+		return time.Now().Add(timeout / 2)
 	}
 	return time.Now().Add(timeout - min(timeout/marginShare, marginMax))
 }

@@ -149,3 +149,21 @@ func TestAWriteIsNotRepeatedIfItsRedirectIsRefused(t *testing.T) {
 		t.Fatal(writes, err)
 	}
 }
+
+func TestAWriteLeavesHalfOfItsTimeoutToTheVendor(t *testing.T) {
+	for _, c := range []struct {
+		method               string
+		idempotent, isHalved bool
+	}{{"POST", false, true}, {"POST", true, false}, {"GET", false, false}} {
+		node, client := startNode(t)
+		options := Request{Resource: "openai/acme", MaxWait: time.Hour, Idempotent: c.idempotent}
+		transport := &Transport{Client: client, Base: answering(200), Request: options}
+		if _, err := roundTrip(transport, c.method, "/", "X-Stainless-Timeout", "3600"); err != nil {
+			t.Fatal(err)
+		}
+		wait, _ := time.ParseDuration(node.asked("AcquirePermit")[0]["maxWait"].(string))
+		if (wait <= time.Hour/2) != c.isHalved {
+			t.Error(c, wait)
+		}
+	}
+}

@@ -16,8 +16,9 @@ import (
 // declares idempotent, or else GET, HEAD, OPTIONS, TRACE, PUT and DELETE, and requests with an Idempotency-Key. It returns the last
 // response, even if that is a refusal.
 //
-// The wait for a permit ends shortly before the request's deadline. If a request that holds a slot is cancelled after it was sent,
-// RoundTrip returns at once, and the client frees the slot when the vendor responds.
+// The wait for a permit ends shortly before the request's deadline, or halfway there if the request is not idempotent by its
+// options or method. If a request that holds a slot is cancelled after it was sent, RoundTrip returns at once, and the client
+// frees the slot when the vendor responds.
 type Transport struct {
 	Client *Client
 	// Request describes the calls.
@@ -36,8 +37,9 @@ type Transport struct {
 
 // RoundTrip implements http.RoundTripper.
 func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
+	options := t.describe(request)
 	made := callUnderPermit{
-		client: t.Client, request: t.describe(request), waitsEnd: waitsEnd(request), hash: func() string { return callIDOf(request) },
+		client: t.Client, request: options, waitsEnd: waitsEnd(request, options), hash: func() string { return callIDOf(request) },
 		isWrapped: true, isIdempotent: isIdempotent(request), overridesMethod: overridesMethod(request),
 	}
 	isFirst := true

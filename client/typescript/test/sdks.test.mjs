@@ -72,3 +72,15 @@ test("a write is not repeated if its redirect is refused", async (t) => {
   const response = await client.fetch("a", { retries: { base: 1 } })(url, { method: "POST" });
   assert.deepEqual([response.status, seen.map(({ method }) => method)], [429, ["POST", "GET"]]);
 });
+
+test("a write leaves half of the SDK's timeout to the vendor", async (t) => {
+  const { client, url, sent } = await startAll(t);
+  const waitOf = async (method, idempotent) => {
+    const init = { method, headers: { "x-stainless-timeout": "3000" } };
+    await client.fetch("a", { maxWait: Number.POSITIVE_INFINITY, idempotent })(url, init);
+    return Number.parseFloat(sent("AcquirePermit").at(-1).maxWait);
+  };
+  assert((await waitOf("POST")) <= 1_500);
+  assert((await waitOf("POST", true)) > 1_500);
+  assert((await waitOf("GET")) > 1_500);
+});

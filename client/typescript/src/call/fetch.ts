@@ -63,7 +63,7 @@ export function limitedFetch(
     const method = (init?.method ?? request?.method ?? "GET").toUpperCase();
     const isStream = init !== undefined && "duplex" in init;
     const url = request?.url ?? String(input);
-    const waitsUntil = now() + waitAllowedBy(headers);
+    const startedAt = now();
     const copy = () => new Request(request?.clone() ?? url, { ...init, ...(isStream && { body: null }), signal: null });
     const own = (optionsFor && (await optionsFor(copy()))) ?? {};
     checkOptions(own, "the result of optionsFor");
@@ -79,7 +79,7 @@ export function limitedFetch(
       ...rulesOf(options, init?.signal ?? request?.signal),
       isIdempotent: (granted) => options.idempotent ?? isIdempotent(method, headers, granted),
       callId: () => callIdOf(method, url, init?.body ?? request?.body ?? ""),
-      waitsUntil,
+      waitsUntil: startedAt + waitAllowedBy(headers, options.idempotent ?? isIdempotent(method, headers, undefined)),
       outlivesCaller: isSentQuickly(init?.body ?? request?.body ?? ""),
       respondsOnDenial: respondOnDenial || isOfSdk(headers),
     };

@@ -10,13 +10,16 @@ const MARGIN_MAX = 1_000;
 export const isOfSdk = (headers: Headers): boolean =>
   [...headers.keys()].some((name) => name.startsWith("x-stainless-"));
 
-/** Milliseconds that a request may spend waiting, so that its SDK sees a denial instead of a timeout. */
-export function waitAllowedBy(headers: Headers): number {
+/**
+ * Milliseconds that a request may spend waiting, so that its SDK sees a denial instead of a timeout. A request that is
+ * not idempotent leaves half of the timeout to the vendor, because the SDK would send it again after a timeout.
+ */
+export function waitAllowedBy(headers: Headers, isIdempotent: boolean): number {
   const timeouts = ["x-stainless-read-timeout", "x-stainless-timeout"]
     .map((name) => Number.parseFloat(headers.get(name) ?? "") * 1_000)
     .filter((timeout) => timeout >= 0);
   const timeout = Math.min(...timeouts);
-  return timeout - Math.min(timeout * MARGIN_SHARE, MARGIN_MAX);
+  return isIdempotent ? timeout - Math.min(timeout * MARGIN_SHARE, MARGIN_MAX) : timeout / 2;
 }
 
 /** Builds the 429 response that stands for a denial. */
