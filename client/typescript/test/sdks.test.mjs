@@ -1,5 +1,6 @@
 // A vendor's SDK on top of the wrapper sees denials as rate limit errors, and does not multiply retries.
 import assert from "node:assert/strict";
+import { Readable } from "node:stream";
 import { test } from "node:test";
 import OpenAI from "openai";
 import { says, startAll } from "./fake.mjs";
@@ -83,4 +84,15 @@ test("a write leaves half of the SDK's timeout to the vendor", async (t) => {
   assert((await waitOf("POST")) <= 1_500);
   assert((await waitOf("POST", true)) > 1_500);
   assert((await waitOf("GET")) > 1_500);
+});
+
+test("the body decides whether a request is streamed, because Octokit always sets duplex", async (t) => {
+  const { client, url, seen, sent } = await startAll(t, [says(429)]);
+  const optionsFor = async (request) => ({ subject: (await request.text()) || "none" });
+  const limited = client.fetch("a", { retries: { base: 1, tries: 2 }, optionsFor });
+  for (const body of ["text", new Blob(["web"]).stream(), Readable.from([Buffer.from("node")])]) {
+    await limited(url, { method: "POST", body, duplex: "half" });
+  }
+  assert.equal(seen.map(({ body }) => body).join(), "text,text,web,node");
+  assert.equal(sent("AcquirePermit")[0].subject, "text");
 });

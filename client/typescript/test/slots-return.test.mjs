@@ -46,6 +46,24 @@ test("a cancelled request with a large body is aborted", async (t) => {
   await until(() => open[0].destroyed);
 });
 
+test("a cancelled Request object finishes in the background only if its body is small", async (t) => {
+  const open = [];
+  const { client, cluster, url } = await startAll(t, [(response) => open.push(response)]);
+  cluster.lease = 600_000;
+  const cancel = async (body) => {
+    const caller = new AbortController();
+    const call = client.fetch("a")(new Request(url, { method: "POST", body, signal: caller.signal }));
+    await until(() => open.length > 0);
+    caller.abort();
+    await assert.rejects(call, { name: "AbortError" });
+    return open.pop();
+  };
+  (await cancel("{}")).end();
+  await until(() => cluster.held.size === 0);
+  const large = await cancel("x".repeat(2 << 20));
+  await until(() => large.destroyed);
+});
+
 test("without keepsSlot, a cancelled request is aborted and frees its slot", async (t) => {
   const { cluster, response } = await cancelled(t, 600_000, { keepsSlot: false });
   await until(() => cluster.held.size === 0 && response.destroyed);

@@ -88,7 +88,7 @@ async function tryWith<T>(
   sharing: Sharing<T> | undefined,
 ): Promise<Attempt<T>> {
   const { signals } = rules;
-  const mayOutlive = rules.outlivesCaller && rules.keepsSlot && permit.slots.length > 0 && signals.length > 0;
+  const mayOutlive = rules.outlivesCaller?.() && rules.keepsSlot && permit.slots.length > 0 && signals.length > 0;
   const outlives = mayOutlive && !signals.some((signal) => signal.aborted);
   let unfollow = outlives ? () => {} : follow(permit, ...signals);
   const done = context.holdings.begin();

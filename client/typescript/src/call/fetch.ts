@@ -16,6 +16,9 @@ const IDEMPOTENT = new Set(["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"])
 /** Headers that can name a second method, for which the preset's route may not hold. */
 const OVERRIDES = ["x-http-method-override", "x-http-method", "x-method-override"];
 
+/** A body with one of these methods is a stream, and can be read only once. */
+const STREAM_METHODS = ["getReader", "pipe", Symbol.asyncIterator];
+
 /** The largest body whose request continues if its caller aborts. `fetch` does not say when an upload has ended. */
 const OUTLIVING_BYTES_MAX = 1 << 20;
 
@@ -61,7 +64,7 @@ export function limitedFetch(
     const request = input instanceof Request ? input : undefined;
     const headers = new Headers(init?.headers ?? request?.headers);
     const method = (init?.method ?? request?.method ?? "GET").toUpperCase();
-    const isStream = init !== undefined && "duplex" in init;
+    const isStream = STREAM_METHODS.some((name) => name in Object(init?.body));
     const url = request?.url ?? String(input);
     const startedAt = now();
     const copy = () => new Request(request?.clone() ?? url, { ...init, ...(isStream && { body: null }), signal: null });
@@ -75,12 +78,19 @@ export function limitedFetch(
       ...defined(own),
       ...(isStream && { retries: { tries: 1 } }),
     };
+    let isSmall = isSentQuickly(init?.body ?? request?.body ?? "");
+    // Measure the body during the wait for the permit, because it may be a stream that never ends.
+    if (request?.body && !isGiven(init?.body))
+      hasSmallBody(request).then(
+        (result) => (isSmall = result),
+        () => {},
+      );
     const rules: Rules = {
       ...rulesOf(options, init?.signal ?? request?.signal),
       isIdempotent: (granted) => options.idempotent ?? isIdempotent(method, headers, granted),
       callId: () => callIdOf(method, url, init?.body ?? request?.body ?? ""),
       waitsUntil: startedAt + waitAllowedBy(headers, options.idempotent ?? isIdempotent(method, headers, undefined)),
-      outlivesCaller: isSentQuickly(init?.body ?? request?.body ?? ""),
+      outlivesCaller: () => isSmall,
       respondsOnDenial: respondOnDenial || isOfSdk(headers),
     };
     let tries = 0;
@@ -106,6 +116,18 @@ function isSentQuickly(body: BodyInit): boolean {
   if (typeof body === "string" || body instanceof URLSearchParams) return String(body).length <= OUTLIVING_BYTES_MAX;
   if (body instanceof Blob) return body.size <= OUTLIVING_BYTES_MAX;
   return "byteLength" in body && body.byteLength <= OUTLIVING_BYTES_MAX;
+}
+
+/** A `Request` does not reveal the size of its body, so this reads a copy. */
+async function hasSmallBody(request: Request): Promise<boolean> {
+  const reader = request.clone().body?.getReader();
+  for (let bytes = 0; reader && bytes <= OUTLIVING_BYTES_MAX; ) {
+    const { done, value } = await reader.read();
+    if (done) return true;
+    bytes += value.byteLength;
+  }
+  reader?.cancel().catch(() => {});
+  return false;
 }
 
 function isIdempotent(method: string, headers: Headers, granted: boolean | undefined): boolean {

@@ -64,7 +64,7 @@ export interface Rules {
   /** The time after which the call neither waits for a permit nor pauses for a retry. */
   waitsUntil: number;
   /** Whether an attempt that holds slots continues in the background if the caller cancels it. */
-  outlivesCaller?: boolean;
+  outlivesCaller?: () => boolean;
   /** Whether a denial becomes a 429, which says that nothing was sent. A denied retry then yields the previous result. */
   respondsOnDenial?: boolean;
 }
