@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from types import SimpleNamespace
 
 import anthropic
 import httpx
@@ -164,3 +165,17 @@ def test_a_write_is_not_repeated_if_its_redirect_is_refused(node, client):
     with pytest.raises(tollgate.Limited):
         client.call("a", lambda _: http.post("http://vendor/orders"), retries=QUICK)
     assert methods == ["POST", "GET"]
+
+
+@pytest.mark.parametrize(
+    ("headers", "longest_waits"), [({"x-stainless-read-timeout": "3000"}, [2999, 999]), ({}, [2999] * 3)], ids=["sdk", "plain"]
+)
+def test_only_the_timeout_of_an_sdk_covers_all_tries(node, client, monkeypatch, headers, longest_waits):
+    tries = []
+    vendor = httpx.MockTransport(lambda request: tries.append(request) or httpx.Response(429))
+    # To the retry loop, each try seems to take 2,000 s.
+    monkeypatch.setattr("tollgate_client.call.clock", SimpleNamespace(now=lambda: clock.now() + 2000 * len(tries)))
+    transport = tollgate.Transport(client, "a", transport=vendor, retries=QUICK, max_wait=math.inf)
+    assert httpx.Client(transport=transport, timeout=3000).post("http://vendor", headers=headers).status_code == 429
+    for request, longest in zip(node.of("AcquirePermit"), longest_waits, strict=True):
+        assert clock.from_wire(request["maxWait"]) <= longest

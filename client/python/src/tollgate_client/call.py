@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -43,6 +44,8 @@ class Rules:
     timeout: float | None = TIMEOUT
     patience: float = 0.0
     """How long to keep requesting a permit after denials, in seconds."""
+    waits_until: float = math.inf
+    """The time after which a retry neither starts nor waits for a permit."""
     forwards: bool = False
     """Return every vendor response to the caller, even a rate limit response, instead of raising `Limited`."""
     is_one_hop: bool = False
@@ -127,7 +130,7 @@ def call(
         if pause is not None and not idempotent and getattr(getattr(tried.error, "response", tried.value), "history", None):
             pause = None
         status = observation.answer.status if observation.answer else None
-        if pause is None:
+        if pause is None or ended_at + pause >= rules.waits_until:
             value = _end(tried, number, is_refused(observation, understood) and not rules.forwards)
             return Done(value, status=status, tries=number)
         sent = sent if observation.ended in (Ended.UNREACHED, Ended.NOT_SENT) else (tried, status)
@@ -136,6 +139,10 @@ def call(
         yield Close(tried.value)
         # Count the delay from the vendor's response, so that the time spent on reporting is not added to it.
         yield Engine(cluster.background.pause(ended_at + pause - clock.now()), rules.stop)
+        if rules.waits_until < math.inf:
+            wait_max = max(rules.waits_until - clock.now(), 0)
+            request = replace(request, max_wait=min(request.max_wait_seconds, wait_max))
+            left = min(left, wait_max - request.max_wait_seconds)
 
 
 def _try(permit: BasePermit, rules: Rules, work: Callable[..., Any], sharing: Sharing) -> Steps[_Tried]:

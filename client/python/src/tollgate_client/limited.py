@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
 from typing import Any, Protocol, cast
 
-from tollgate_client import call_id
+from tollgate_client import call_id, clock
 from tollgate_client.base import BaseClient, rules
 from tollgate_client.call import Rules, call
 from tollgate_client.clock import Seconds
@@ -104,7 +104,8 @@ class LimitedRequests:
         asked = dataclasses.replace(asked, method=asked.method or method, path=asked.path or path, max_wait=max_wait)
         methods = IDEMPOTENT if which is None else which
         # The SDKs that Stainless generates, such as OpenAI's, would take `Denied` for a connection error, and retry.
-        responds = self._respond_on_denial or any(name.lower().startswith("x-stainless-") for name in headers)
+        is_of_sdk = any(name.lower().startswith("x-stainless-") for name in headers)
+        responds = self._respond_on_denial or is_of_sdk
         follows_write = _follows_write.get()
         _follows_write.set(False)
         may_be_done = follows_write or (method != "GET" and headers.get("x-stainless-retry-count", "0") != "0")
@@ -115,6 +116,8 @@ class LimitedRequests:
             trusted=() if which is not None else (False,) if any(name in headers for name in _OVERRIDES) else (False, True),
             retries=how.retries if body is not None else dataclasses.replace(how.retries, tries=1),
             patience=how.patience if wait_max == math.inf else min(how.patience, wait_max - max_wait),
+            # An SDK retries by itself. Other callers rely on these retries, and their read timeout applies to each try.
+            waits_until=clock.now() + wait_max if is_of_sdk else math.inf,
             call_id=call_id.of_request(str(request.method), str(request.url), body),
         )
         done = yield from call(self._client._cluster, asked, how, permits, work)
