@@ -167,3 +167,18 @@ func TestAWriteLeavesHalfOfItsTimeoutToTheVendor(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheSDKRetriesAnAttemptWithoutAResponse(t *testing.T) {
+	for header, expected := range map[string]int{"X-Stainless-Lang": 1, "X-Other": 2} {
+		_, client := startNode(t)
+		calls := 0
+		base := mock(func(*http.Request) (*http.Response, error) {
+			calls++
+			return nil, io.ErrUnexpectedEOF
+		})
+		transport := &Transport{Client: client, Base: base, Request: Request{Resource: "openai/acme", Tries: 2, FreesSlot: true}}
+		if _, err := roundTrip(transport, "GET", "/", header, "go"); !errors.Is(err, io.ErrUnexpectedEOF) || calls != expected {
+			t.Error(header, calls, err)
+		}
+	}
+}

@@ -40,7 +40,7 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	options := t.describe(request)
 	made := callUnderPermit{
 		client: t.Client, request: options, waitsEnd: waitsEnd(request, options), hash: func() string { return callIDOf(request) },
-		isWrapped: true, isIdempotent: isIdempotent(request), overridesMethod: overridesMethod(request),
+		isWrapped: true, isIdempotent: isIdempotent(request), overridesMethod: overridesMethod(request), isFromSDK: isFromSDK(request),
 	}
 	isFirst := true
 	response, end, err := made.forward(request.Context(), func(ctx context.Context, permit *Permit) (*http.Response, error) {
@@ -63,7 +63,7 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 		_ = request.Body.Close()
 	}
 	var denied *Denied
-	if errors.As(err, &denied) && (t.RespondOnDenial || isFromSDK(request)) {
+	if errors.As(err, &denied) && (t.RespondOnDenial || made.isFromSDK) {
 		// A 429 tells the caller that nothing was done. That may be false after an earlier attempt, or after a redirect.
 		switch {
 		case isFirst && request.Response == nil && !isRetriedWrite(request):

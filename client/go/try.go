@@ -27,8 +27,8 @@ type callUnderPermit struct {
 	waits context.Context
 	// waitsEnd is the time after which the call must not wait for a permit or a retry. It is zero if there is no such time.
 	waitsEnd time.Time
-	// isWrapped is set if a Transport makes the call. The next two fields then describe its HTTP request.
-	isWrapped, isIdempotent, overridesMethod bool
+	// isWrapped is set if a Transport makes the call. The next three fields then describe its HTTP request.
+	isWrapped, isIdempotent, overridesMethod, isFromSDK bool
 	// try makes one attempt.
 	try func(ctx context.Context, permit *Permit) error
 	// result is set only by Share. It builds the value that is sent to the other callers who wait for this call's result. If it
@@ -204,6 +204,10 @@ func (c *callUnderPermit) isRepeatable(permit *Permit) bool {
 
 // pause returns the delay between a response and the next attempt, or false if the call must not be retried.
 func (c *callUnderPermit) pause(permit *Permit, end callOutcome, err error) (time.Duration, bool) {
+	if c.isFromSDK && outcomeOfError(context.Background(), err) == Timeout {
+		// An error cannot carry X-Should-Retry, so the SDK's retries would multiply with those of this client.
+		return 0, false
+	}
 	// A rate limited call was not executed, so it is always safe to retry.
 	// After a redirect, the refusal concerns a later request, and the vendor may have carried out the first one.
 	wasRedirected := end.response != nil && end.response.Request != nil && end.response.Request.Response != nil && !c.isWrapped

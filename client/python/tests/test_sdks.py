@@ -179,3 +179,10 @@ def test_only_the_timeout_of_an_sdk_covers_all_tries(node, client, monkeypatch, 
     assert httpx.Client(transport=transport, timeout=3000).post("http://vendor", headers=headers).status_code == 429
     for request, longest in zip(node.of("AcquirePermit"), longest_waits, strict=True):
         assert clock.from_wire(request["maxWait"]) <= longest
+
+
+def test_only_the_sdk_retries_a_try_without_a_response(node, client, sdk):
+    transport = tollgate.Transport(client, "a", transport=failing(httpx2.ReadTimeout("slow")), retries=QUICK, idempotent=True)
+    with pytest.raises(sdk.APITimeoutError):
+        create(sdk, transport, max_retries=1)()
+    assert len(node.of("AcquirePermit")) == 2

@@ -96,3 +96,10 @@ test("the body decides whether a request is streamed, because Octokit always set
   assert.equal(seen.map(({ body }) => body).join(), "text,text,web,node");
   assert.equal(sent("AcquirePermit")[0].subject, "text");
 });
+
+test("only the SDK retries an attempt without a response", async (t) => {
+  const { client, url, seen } = await startAll(t, [(response) => response.destroy()]);
+  const sdk = sdkOf(url, client.fetch("a", { retries: { base: 1, tries: 3 } }));
+  await assert.rejects(sdk.models.list({ maxRetries: 1 }), OpenAI.APIConnectionError);
+  assert.equal(seen.length, 2);
+});

@@ -109,12 +109,14 @@ class LimitedRequests:
         follows_write = _follows_write.get()
         _follows_write.set(False)
         may_be_done = follows_write or (method != "GET" and headers.get("x-stainless-retry-count", "0") != "0")
+        # An exception cannot carry `x-should-retry`, so an SDK's retries after timeouts would multiply with the client's.
+        retries = dataclasses.replace(how.retries, on_timeouts=False) if is_of_sdk else how.retries
         how = dataclasses.replace(
             how,
             on_denial=(lambda denied: respond(*_refusal(denied))) if responds and not may_be_done else None,
             idempotent=methods if isinstance(methods, bool) else "Idempotency-Key" in headers or method in methods,
             trusted=() if which is not None else (False,) if any(name in headers for name in _OVERRIDES) else (False, True),
-            retries=how.retries if body is not None else dataclasses.replace(how.retries, tries=1),
+            retries=retries if body is not None else dataclasses.replace(retries, tries=1),
             patience=how.patience if wait_max == math.inf else min(how.patience, wait_max - max_wait),
             # An SDK retries by itself. Other callers rely on these retries, and their read timeout applies to each try.
             waits_until=clock.now() + wait_max if is_of_sdk else math.inf,

@@ -118,7 +118,10 @@ async function tryWith<T>(
   const response = "value" in tried ? tried.value : responseOf(tried.error);
   // After a redirect, a refusal concerns a later request, and the vendor may have carried out the first one.
   const isFinal = !idempotent && isObject(response) && "redirected" in response && response.redirected === true;
-  const pause = isFinal ? undefined : pauseBefore({ observation, understood, idempotent }, rules.retries, tries);
+  // An error cannot carry `x-should-retry`, so the SDK's retries would multiply with the client's.
+  const isLeftToSdk = rules.isOfSdk && observation.kind === "unanswered";
+  const pause =
+    isFinal || isLeftToSdk ? undefined : pauseBefore({ observation, understood, idempotent }, rules.retries, tries);
   return {
     result: () => last(tried, understood, tries),
     pause: pause !== undefined && endedAt + pause <= rules.waitsUntil ? endedAt + pause - now() : undefined,

@@ -92,6 +92,7 @@ export function limitedFetch(
       waitsUntil: startedAt + waitAllowedBy(headers, options.idempotent ?? isIdempotent(method, headers, undefined)),
       outlivesCaller: () => isSmall,
       respondsOnDenial: respondOnDenial || isOfSdk(headers),
+      isOfSdk: isOfSdk(headers),
     };
     let tries = 0;
     const send = (permit: Permit) => {

@@ -67,6 +67,8 @@ export interface Rules {
   outlivesCaller?: () => boolean;
   /** Whether a denial becomes a 429, which says that nothing was sent. A denied retry then yields the previous result. */
   respondsOnDenial?: boolean;
+  /** Whether the caller is an SDK that retries timeouts and broken connections by itself. */
+  isOfSdk?: boolean;
 }
 
 /**
