@@ -46,10 +46,15 @@ func outlive(caller context.Context, base http.RoundTripper, request *http.Reque
 		},
 		WroteRequest: func(httptrace.WroteRequestInfo) { e.isUploading.Store(false) },
 	}))
+	request = request.WithContext(e.ctx)
+	if request.Cancel != nil {
+		go forwardCancel(try, request.Cancel, e.stop)
+		request.Cancel = nil
+	}
 	go func() {
 		defer close(e.done)
 		defer func() { e.panicked = recover() }()
-		e.response, e.err = base.RoundTrip(request.WithContext(e.ctx))
+		e.response, e.err = base.RoundTrip(request)
 		e.hasReturned = true
 	}()
 	select {
@@ -77,6 +82,18 @@ func outlive(caller context.Context, base http.RoundTripper, request *http.Reque
 		runtime.Goexit()
 	}
 	return e.response, e.err
+}
+
+// forwardCancel stops a request when the program closes its deprecated Cancel channel. http.Client.Timeout also closes that
+// channel, at the context's deadline, and the request must outlive that.
+func forwardCancel(try context.Context, cancel <-chan struct{}, stop context.CancelCauseFunc) {
+	select {
+	case <-try.Done():
+	case <-cancel:
+		if deadline, hasDeadline := try.Deadline(); !hasDeadline || time.Until(deadline) > 0 {
+			stop(nil)
+		}
+	}
 }
 
 // finish waits for the response's head, reports it and releases the permit. It waits at most until the request's timeout, the end

@@ -201,3 +201,42 @@ func TestCloseWaitsForACancelledCall(t *testing.T) {
 	client.Close()
 	until(t, "the slot is free", func() bool { return node.heldPermits() == 0 })
 }
+
+// expired is a context whose deadline has passed, but that ends only when the test cancels it.
+type expired struct{ context.Context }
+
+func (expired) Deadline() (time.Time, bool) { return time.Unix(0, 0), true }
+
+func TestATimeoutOfTheHTTPClientFreesTheSlotWhenTheVendorResponds(t *testing.T) {
+	node, client := startNode(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	working, respond := context.WithCancel(t.Context())
+	channel := make(chan struct{})
+	url, _ := startVendor(t, func(http.ResponseWriter, *http.Request) {
+		// http.Client.Timeout both closes Request.Cancel and ends the context.
+		close(channel)
+		cancel()
+		<-working.Done()
+	})
+	request, _ := http.NewRequestWithContext(expired{ctx}, "GET", url, nil)
+	request.Cancel = channel
+	if _, err := (&Transport{Client: client, Request: Request{Resource: "hubspot/acme"}}).RoundTrip(request); err == nil || node.heldPermits() != 1 {
+		t.Fatal("the vendor is still working:", err)
+	}
+	respond()
+	until(t, "it is released", func() bool { return len(node.asked("ReleasePermit")) > 0 })
+}
+
+func TestTheCancelChannelOfAProgramStopsItsRequest(t *testing.T) {
+	_, client := startNode(t)
+	channel := make(chan struct{})
+	url, _ := startVendor(t, func(_ http.ResponseWriter, request *http.Request) {
+		close(channel)
+		<-request.Context().Done()
+	})
+	request, _ := http.NewRequestWithContext(t.Context(), "POST", url, nil)
+	request.Cancel = channel
+	if _, err := (&Transport{Client: client, Request: Request{Resource: "hubspot/acme"}}).RoundTrip(request); err == nil || errors.Is(err, errTimeout) {
+		t.Fatal(err)
+	}
+}

@@ -8,7 +8,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"time"
 )
 
 // Transport is an http.RoundTripper whose requests each wait for a permit. It sends each request's method and path to the cluster,
@@ -82,7 +81,7 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 }
 
 // send makes one attempt. The parameter "caller" is the context of the original request.
-func (t *Transport) send(caller context.Context, request *http.Request, permit *Permit) (response *http.Response, err error) {
+func (t *Transport) send(caller context.Context, request *http.Request, permit *Permit) (*http.Response, error) {
 	base := t.Base
 	if base == nil {
 		base = http.DefaultTransport
@@ -90,12 +89,7 @@ func (t *Transport) send(caller context.Context, request *http.Request, permit *
 	if len(permit.Slots) == 0 || permit.grant.request.FreesSlot || caller.Done() == nil || caller.Err() != nil {
 		return base.RoundTrip(request)
 	}
-	response, err = outlive(caller, base, request, permit)
-	if deadline, hasDeadline := caller.Deadline(); err != nil && hasDeadline && time.Until(deadline) <= 0 {
-		// http.Client.Timeout can stop the request just before the context ends. The call must still count as cancelled.
-		<-caller.Done()
-	}
-	return response, err
+	return outlive(caller, base, request, permit)
 }
 
 // describe returns the options of one call.
