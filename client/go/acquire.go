@@ -99,7 +99,7 @@ func lateCause(permit *Permit) string {
 }
 
 // lateWarningPause is the minimum interval between two warnings about permits that arrived too late to be used.
-const lateWarningPause = 10 * time.Second
+const lateWarningPause = time.Minute
 
 var lastLateWarning atomic.Int64
 

@@ -9,7 +9,7 @@ import (
 
 // bodyAheadMax is the largest Content-Length for which the client reads a vendor's whole response into memory before returning
 // it. The permit can then be released at once, even if the program never reads or closes the body.
-const bodyAheadMax = 64 << 10
+const bodyAheadMax = 1 << 20
 
 // readAhead buffers a small response body. It reports whether the body has ended.
 func readAhead(response *http.Response) (bool, error) {

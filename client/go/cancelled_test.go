@@ -109,7 +109,7 @@ func TestACallThatIsCancelledBeforeItIsSentFreesItsSlot(t *testing.T) {
 }
 
 func TestCancellingStopsTheBodyAndFreesTheSlot(t *testing.T) {
-	for _, length := range []string{"10", "1000000"} {
+	for _, length := range []string{"10", "2000000"} {
 		node, client := startNode(t)
 		ctx, cancel := context.WithCancel(t.Context())
 		url, _ := startVendor(t, func(writer http.ResponseWriter, request *http.Request) {

@@ -150,3 +150,10 @@ func TestATransportReturnsNoResponseWithAnError(t *testing.T) {
 		t.Fatal(response, err)
 	}
 }
+
+func TestABodyOfOneMiBIsReadAhead(t *testing.T) {
+	response := &http.Response{StatusCode: 200, ContentLength: 1 << 20, Body: io.NopCloser(strings.NewReader(strings.Repeat("x", 1<<20)))}
+	if hasEnded, err := readAhead(response); !hasEnded || err != nil {
+		t.Fatal(hasEnded, err)
+	}
+}

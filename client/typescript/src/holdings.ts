@@ -3,7 +3,7 @@
 import { within } from "./abort.js";
 
 /** How long an exiting program waits for pending releases. Any slots that remain expire with their leases. */
-const EXIT_WAIT_MAX = 5_000;
+const EXIT_WAIT_MAX = 10_000;
 
 /** Background work can start more: a cancelled request is looked up twice, and then its permit is released. */
 const FLUSH_ROUNDS = 3;

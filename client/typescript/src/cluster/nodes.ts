@@ -25,7 +25,7 @@ const UNREACHABLE_FOR = 60_000;
 const ALIVE_WITHIN = 3_000;
 
 /** The timeout of a background probe. It allows for one retransmission of a lost packet. */
-const PROBE_TIMEOUT = 1_500;
+const PROBE_TIMEOUT = 2_000;
 
 /** The delay before a background probe, so that a short-lived program does not wait for it. */
 const PROBE_AFTER = 1_000;

@@ -29,6 +29,9 @@ Message = Mapping[str, Any]
 
 DEADLINE_MAX = 3_600.0
 
+# If no node has ever responded, the client gives up after this fraction of its deadline: 6 s by default.
+FIRST_CONTACT_SHARE = 0.6
+
 # The maximum number of permit requests in flight, with and without a stream. A node accepts 10,000 calls per stream, including
 # releases. Without a stream, each request needs its own connection.
 STREAM_PLACES = 9_000
@@ -138,7 +141,7 @@ class Cluster:
             ends_at = tries.ends_at
             if not (self._silence.was_broken or self._requests.has_reached_a_node):
                 # No node has ever responded, so the addresses may be wrong: give up sooner.
-                ends_at = tries.asked_at + self.config.deadline / 2
+                ends_at = tries.asked_at + self.config.deadline * FIRST_CONTACT_SHARE
                 if answer.is_silence and not answer.is_misconfiguration:
                     answer = dataclasses.replace(answer, message=answer.message + NEVER_REACHED)
             pause = tries.failed(answer, clock.now(), ends_at)
