@@ -61,13 +61,13 @@ class Vendor(BaseHTTPRequestHandler):
                 return
         status, headers = self.server.responses.get()
         self.send_response(status)
-        for name, value in {**headers, "Content-Length": "0"}.items():
+        for name, value in {"Content-Length": "0", **headers}.items():
             self.send_header(name, value)
         self.end_headers()
 
 
-def create_resource(cluster, name):
-    resource = resource_pb2.Resource(name=name, limits=[slots(1, lease=LEASE_S), daily(100)], dispatch_tolerance=seconds(5))
+def create_resource(cluster, name, lease=LEASE_S):
+    resource = resource_pb2.Resource(name=name, limits=[slots(1, lease=lease), daily(100)], dispatch_tolerance=seconds(5))
     cluster.leader().resources.CreateResource(resource_pb2.CreateResourceRequest(resource=resource), timeout=PATIENCE_S)
 
 

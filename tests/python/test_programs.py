@@ -1,14 +1,20 @@
 """The sample programs and files that the manual names, against real nodes. test_manual.py runs its pages."""
 
+import asyncio
+import math
 import os
 import pathlib
 import re
+import runpy
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 from tollgate.v1 import permit_pb2
 
@@ -134,6 +140,41 @@ def test_a_worker_stops_its_call_when_its_lease_is_lost(scenarios, scenario):
     scenarios[scenario].result()
 
 
+def test_a_worker_keeps_its_slot_only_if_the_vendor_may_still_be_working(worker):
+    with Cluster() as cluster, socket.socket() as closed:
+        create_resource(cluster, "vendor/broken", lease=300)
+        closed.bind(("127.0.0.1", 0))
+        environment = os.environ | {"TOLLGATE_NODES": cluster.leader().client, "VENDOR_TOKEN": "token"}
+        command = [*worker, "vendor/broken", f"http://127.0.0.1:{closed.getsockname()[1]}/"]
+        assert "ConnectE" in subprocess.run(command, env=environment, capture_output=True, text=True, timeout=WAIT_S).stderr
+        assert not held(cluster.leader(), "vendor/broken")
+
+        call = cluster.enter_context(Call(worker, cluster.nodes, "vendor/broken"))
+        call.respond(200, {"Content-Length": "10"})  # The connection closes before the body.
+        assert call.result() == (1, ""), call.errors
+        assert held(cluster.leader(), "vendor/broken")
+        assert "could not report" not in call.errors
+
+
+def test_concurrent_calls_of_the_python_worker_leave_a_dead_node():
+    tried = []
+
+    async def attempt(node, _):
+        tried.append(node)
+        assert tried.count("dead") <= 3
+        await asyncio.sleep(0)
+        if node == "dead":
+            raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, None, None)
+        return node
+
+    async def run():
+        sample = runpy.run_path(str(SETUP / "python" / "worker.py"))["Worker"](None)
+        sample.nodes = deque(["dead", "second", "third"])
+        return await asyncio.gather(*(sample.retry(attempt, math.inf) for _ in range(3)))
+
+    assert asyncio.run(run()) == ["second"] * 3
+
+
 def outlast_a_lease(worker, failure):
     with Cluster() as cluster:
         for name in ("vendor/slow", "vendor/witness", "vendor/later"):
@@ -169,7 +210,7 @@ def end_the_permit(worker):
         [permit_id] = held(cluster.leader(), "vendor/slow")
         cluster.command("release", permit_id)
         assert call.result() == (1, ""), call.errors
-        assert "the lease is lost" in call.errors and "could not release" not in call.errors
+        assert "the lease is lost" in call.errors and "could not re" not in call.errors
 
 
 def stop_the_cluster(worker):

@@ -8,6 +8,7 @@ import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.Status.Code;
 import io.grpc.StatusRuntimeException;
+import java.net.ConnectException;
 import java.net.URI;
 import java.net.http.*;
 import java.util.*;
@@ -55,11 +56,14 @@ public class Worker {
       report.clearOutcome().setFeedback(feedback(response));
       return response;
     } catch (ExecutionException error) {
-      report.setOutcome(error.getCause() instanceof HttpTimeoutException ? Outcome.OUTCOME_TIMEOUT : Outcome.OUTCOME_SERVER_ERROR);
+      boolean unreached = error.getCause() instanceof ConnectException || error.getCause() instanceof HttpConnectTimeoutException;
+      report.setOutcome(unreached ? Outcome.OUTCOME_SERVER_ERROR : Outcome.OUTCOME_TIMEOUT);
       throw error;
     } finally {
       call.cancel(true); // The call must stop before its slot is free.
-      release(grant.permit, report);
+      boolean unanswered = report.getOutcome() == Outcome.OUTCOME_TIMEOUT || report.getOutcome() == Outcome.OUTCOME_UNKNOWN;
+      if (grant.permit.hasLease() && unanswered) abandon(resource, grant.permit, report.getOutcome());
+      else release(grant.permit, report);
     }
   }
 
@@ -111,6 +115,17 @@ public class Worker {
     } catch (StatusRuntimeException error) {
       // PERMIT_ENDED counts as success.
       if (error.getStatus().getCode() != Code.FAILED_PRECONDITION) System.err.println("could not release the permit: " + error);
+    }
+  }
+
+  /** Step 4 if the vendor may still be working: reports the outcome, and lets the lease run out. */
+  void abandon(String resource, GrantedPermit permit, Outcome outcome) throws InterruptedException {
+    var report = ReportFeedbackRequest.newBuilder().setResource(resource).setPermitId(permit.getPermitId())
+        .setKey(permit.getKey()).setOutcome(outcome).build();
+    try {
+      retry(0, System.nanoTime() + RETRY_FOR_NS, node -> node.reportFeedback(report));
+    } catch (StatusRuntimeException error) {
+      System.err.println("could not report the outcome: " + error);
     }
   }
 

@@ -42,12 +42,16 @@ class Worker:
             report = {"feedback": feedback(response)}
             return response
         except httpx.TransportError as error:
-            report = {"outcome": pb.OUTCOME_TIMEOUT if isinstance(error, httpx.TimeoutException) else pb.OUTCOME_SERVER_ERROR}
+            is_unreached = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
+            report = {"outcome": pb.OUTCOME_SERVER_ERROR if is_unreached else pb.OUTCOME_TIMEOUT}
             raise
         finally:
             call.cancel()  # The call must stop before its slot is free.
             await asyncio.wait([call])
-            await self.release(permit, **report)
+            if permit.HasField("lease") and report.get("outcome") in (pb.OUTCOME_TIMEOUT, pb.OUTCOME_UNKNOWN):
+                await self.abandon(resource, permit, report["outcome"])
+            else:
+                await self.release(permit, **report)
 
     async def acquire(self, resource, request):
         """Steps 1 and 2: returns a permit that can still be used, and the time of its grant."""
@@ -97,15 +101,25 @@ class Worker:
             if error.code() != grpc.StatusCode.FAILED_PRECONDITION:  # PERMIT_ENDED counts as success.
                 print(f"could not release the permit: {error}", file=sys.stderr)
 
+    async def abandon(self, resource, permit, outcome):
+        """Step 4 if the vendor may still be working: reports the outcome, and lets the lease run out."""
+        report = pb.ReportFeedbackRequest(resource=resource, permit_id=permit.permit_id, key=permit.key, outcome=outcome)
+        try:
+            await self.retry(lambda node, timeout: node.ReportFeedback(report, timeout=timeout), monotonic() + RETRY_FOR_S)
+        except grpc.RpcError as error:
+            print(f"could not report the outcome: {error}", file=sys.stderr)
+
     async def retry(self, attempt, deadline):
         """Tries one node after another until the deadline. The next request starts at the node that answered."""
         while True:
+            node = self.nodes[0]
             try:
-                return await attempt(self.nodes[0], min(ATTEMPT_S, deadline - monotonic()))
+                return await attempt(node, min(ATTEMPT_S, deadline - monotonic()))
             except grpc.RpcError as error:
                 if error.code() not in RETRYABLE:
                     raise
-                self.nodes.rotate(-1)
+                if self.nodes[0] is node:  # A concurrent request may have moved on already.
+                    self.nodes.rotate(-1)
                 if monotonic() + PAUSE_S >= deadline:
                     raise
             await asyncio.sleep(PAUSE_S)
