@@ -3,13 +3,17 @@
 import gzip
 import json
 import os
+import re
 import shutil
+import signal
 import threading
+import time
 
 import pytest
 
-from harness import PATIENCE_S, eventually
+from harness import PATIENCE_S, eventually, get
 from rig import ROOMY
+from upstream import window
 
 CACHE = '[[upstream.route]]\npath = "/**"\ncache = "7d"\n'
 HUBSPOT = 'preset = "hubspot"' + ROOMY
@@ -193,3 +197,24 @@ def test_calls_for_a_response_that_cannot_be_shared_do_not_go_one_by_one(rig):
     rig.vendor.script = lambda call: call.stream(parts())
     calls = [rig.later(proxy.call, "/export", tollgate_max_wait="14") for _ in range(4)]
     assert [call.result().body for call in calls] == [b"[]"] * 4
+
+
+def test_a_burst_of_writes_shares_the_check_that_no_proxy_caches(rig):
+    proxy = rig.start(window("calls", 100_000, "1h"))
+
+    def reports():
+        metrics = "".join(get(f"http://{node.http}/metrics").decode() for node in rig.cluster.members)
+        return sum(map(int, re.findall(r'(?m)^tollgate_calls_total\{method="ReportWrite".* (\d+)$', metrics)))
+
+    def reports_of_a_burst():
+        before = reports()
+        # The pause outlasts the proxy's previous check, and makes the writes arrive together.
+        proxy.process.send_signal(signal.SIGSTOP)
+        time.sleep(0.5)
+        callers = [proxy.send("/contacts", "POST", b"{}") for _ in range(12)]
+        proxy.process.send_signal(signal.SIGCONT)
+        assert {caller.getresponse().status for caller in callers} == {200}
+        return reports() - before
+
+    # On a busy machine, a check can be too old when its response arrives.
+    assert eventually(lambda: 0 < reports_of_a_burst() <= 3)

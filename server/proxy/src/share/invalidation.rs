@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{
+    sync::RwLock,
+    time::{Instant, timeout},
+};
 use tollgate_client::{
     Error,
     v1::{ReportWriteRequest, ReportWriteResponse},
@@ -20,12 +23,22 @@ const ABSENT_FOR: Duration = Duration::from_millis(400);
 /// Tracks whether any proxy caches an instance's responses. While no proxy does, calls that change the vendor's data need not be
 /// reported to the cluster.
 #[derive(Default)]
-pub struct Readers(Mutex<Option<Absence>>);
+pub struct Readers {
+    presence: Mutex<Presence>,
+    /// Locked for writing while a report is in flight whose response may spare concurrent writes their own reports.
+    first_report: RwLock<()>,
+}
 
-struct Absence {
-    /// When the proxy last asked the cluster and learned that no proxy caches the resource's responses.
-    confirmed: Instant,
-    is_renewing: bool,
+#[derive(Default)]
+enum Presence {
+    #[default]
+    Unknown,
+    Present,
+    Absent {
+        /// When the proxy sent the last request whose response said so.
+        confirmed: Instant,
+        is_renewing: bool,
+    },
 }
 
 /// A report to the cluster about a call that changes the vendor's data. It names the cached responses to invalidate, by key
@@ -41,13 +54,13 @@ impl Readers {
     /// Whether the cluster has recently confirmed that no proxy caches the instance's responses. Asks the cluster again in the
     /// background before that confirmation expires.
     pub fn are_absent(instance: &Arc<Instance>) -> bool {
-        let mut absence = instance.readers.0.lock();
-        let Some(absence) = absence.as_mut() else { return false };
-        let age = absence.confirmed.elapsed();
+        let mut presence = instance.readers.presence.lock();
+        let Presence::Absent { confirmed, is_renewing } = &mut *presence else { return false };
+        let age = confirmed.elapsed();
         if age >= ABSENT_FOR {
             return false;
         }
-        if age > ABSENT_FOR / 2 && !std::mem::replace(&mut absence.is_renewing, true) {
+        if age > ABSENT_FOR / 2 && !std::mem::replace(is_renewing, true) {
             let instance = instance.clone();
             tokio::spawn(async move { Invalidation::default().report(&instance, DECISION_TIME).await });
         }
@@ -56,12 +69,35 @@ impl Readers {
 }
 
 impl Invalidation {
+    /// Sends the report, unless a concurrent report shows that no proxy caches. A burst of writes then needs only one report.
+    pub async fn report_if_cached(
+        self,
+        instance: &Arc<Instance>,
+        deadline: Duration,
+    ) -> Result<ReportWriteResponse, Error> {
+        let Readers { presence, first_report } = &*instance.readers;
+        let first = first_report.try_write();
+        if first.is_ok() || matches!(*presence.lock(), Presence::Present) {
+            return self.report(instance, deadline).await;
+        }
+        // A response that takes longer is too old to rely on.
+        let (began, wait) = (Instant::now(), ABSENT_FOR.min(deadline / 2));
+        let _ = timeout(wait, first_report.read()).await;
+        if Readers::are_absent(instance) {
+            return Ok(ReportWriteResponse::default());
+        }
+        self.report(instance, deadline - began.elapsed().min(wait)).await
+    }
+
     /// Sends the report, and remembers whether any proxy caches the instance's responses.
     pub async fn report(self, instance: &Instance, deadline: Duration) -> Result<ReportWriteResponse, Error> {
         let asked = Instant::now();
         let response = self.send(&instance.upstream, &instance.name, deadline).await?;
-        let is_absent = !response.is_cached && !instance.upstream.config.has_cache();
-        *instance.readers.0.lock() = is_absent.then_some(Absence { confirmed: asked, is_renewing: false });
+        *instance.readers.presence.lock() = if response.is_cached || instance.upstream.config.has_cache() {
+            Presence::Present
+        } else {
+            Presence::Absent { confirmed: asked, is_renewing: false }
+        };
         Ok(response)
     }
 

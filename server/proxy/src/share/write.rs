@@ -68,8 +68,9 @@ impl Write {
         });
         if write.is_announced {
             let (now, deadline) = (Instant::now(), call.wait.cluster_deadline());
-            let report =
-                write.invalidation(deadline - now + APPLIED_WITHIN).report(&call.instance, deadline - now);
+            let report = write
+                .invalidation(deadline - now + APPLIED_WITHIN)
+                .report_if_cached(&call.instance, deadline - now);
             write.is_announced = call.wait.during(Box::pin(report)).await??.is_cached;
         }
         Ok(())
@@ -112,8 +113,12 @@ impl Write {
         // Wait for the cluster only if the call was sent to the vendor. An unsent call may have been rejected because the cluster
         // is down, so its end is reported in the background.
         if self.was_sent && self.needs_report() {
-            let reported =
-                Box::pin(self.invalidation(in_flight_for).report(&self.instance, DECISION_TIME)).await;
+            let invalidation = self.invalidation(in_flight_for);
+            let reported = if self.is_announced {
+                Box::pin(invalidation.report(&self.instance, DECISION_TIME)).await
+            } else {
+                Box::pin(invalidation.report_if_cached(&self.instance, DECISION_TIME)).await
+            };
             if reported.is_ok_and(|response| !response.is_cached || self.unsettled == 0) {
                 (self.is_announced, self.was_sent) = (false, false);
             }
