@@ -97,11 +97,28 @@ async fn a_permit_for_whoever_gave_up_is_given_back() {
     });
     eventually(|| node.script().held == 1).await;
     waiting.abort();
-    eventually(|| !node.script().releases.is_empty()).await;
-    let released = node.script().releases[0].clone();
-    assert!(released.permit_id.starts_with("late for "), "{released:?}");
-    assert_eq!(released.outcome(), Outcome::NotSent);
+    eventually(|| node.script().releases.iter().any(|release| release.permit_id.starts_with("late for ")))
+        .await;
+    assert!(node.script().releases.iter().all(|release| release.outcome() == Outcome::NotSent));
     drop(stream);
+}
+
+#[tokio::test(start_paused = true)]
+async fn closing_the_client_leaves_no_cancelled_request_to_look_up() {
+    let node = Node::in_memory().await.streaming();
+    node.script().holds = true;
+    let client = node.client();
+    let stream = client.stream();
+    let close = async {
+        eventually(|| node.script().held == 1).await;
+        client.close().await;
+        assert_eq!(node.script().releases.len(), 1);
+    };
+    tokio::join!(stream.acquire(client.acquire("r").wait_up_to(MINUTE)), close).0.unwrap_err();
+    // A request at this point could take a slot just as the program exits.
+    drop(stream);
+    tokio::time::sleep(MINUTE).await;
+    assert_eq!(node.script().acquires.len(), 2);
 }
 
 #[tokio::test]
@@ -123,7 +140,8 @@ async fn a_permit_that_somebody_may_have_by_its_request_id_is_not_given_back() {
     let unnamed = waits(client.acquire("r"));
     eventually(|| node.script().held == 1).await;
     unnamed.abort();
-    eventually(|| !node.script().releases.is_empty()).await;
+    eventually(|| node.script().releases.iter().any(|release| release.permit_id.starts_with("late for ")))
+        .await;
     let released = node.script().releases.clone();
     assert!(released.iter().all(|release| release.permit_id != "late for mine"), "{released:?}");
 }

@@ -2,7 +2,7 @@
 //! stream breaks.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 use super::open_call::{OpenStreamCall, is_own};
 use crate::{
     acquire::{decide::received, give_back},
-    client::Client,
+    client::{Client, background::JobGuard},
     duration::jitter,
     transport::{
         attempt::{BACKOFF, note},
@@ -37,18 +37,14 @@ const CALLS_MAX: usize = 1_000;
 /// 1 MiB.
 const BYTES_MAX: usize = 256 << 10;
 
-/// How long the client remembers a cancelled permit request, because the node may already have sent a permit for it. This is long
-/// enough to detect a dead stream.
-const ANSWERS_CROSS_FOR: Duration = Duration::from_secs(10);
-
 /// An event for the stream's task, other than a response from the server.
 pub(super) enum StreamEvent {
     /// A caller requests a permit.
     Ask(u64, Box<OpenStreamCall>),
     /// The permit request with this id has waited out its backoff, so it can be resent.
     Again(u64),
-    /// The caller has stopped waiting for the permit request with this id.
-    Cancel(u64),
+    /// The caller has stopped waiting for the permit request with this id. Closing the client waits for this event.
+    Cancel(u64, JobGuard),
 }
 
 /// The state of a stream's task: the permit requests that await a decision, and the requests and cancellations to send.
@@ -60,9 +56,6 @@ pub(super) struct StreamTask {
     open: BTreeMap<u64, OpenStreamCall>,
     to_send: BTreeSet<u64>,
     to_cancel: Vec<u64>,
-    /// Permit requests that were cancelled after they were sent, each with the time of cancellation. The server may already have
-    /// granted such a request. The client must release that permit, even if the stream breaks before the permit arrives.
-    given_up: VecDeque<(Instant, OpenStreamCall)>,
 }
 
 impl StreamTask {
@@ -72,7 +65,7 @@ impl StreamTask {
         later: mpsc::WeakUnboundedSender<StreamEvent>,
     ) -> StreamTask {
         let (open, to_send, to_cancel) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        StreamTask { client, inbox, later, open, to_send, to_cancel, given_up: VecDeque::new() }
+        StreamTask { client, inbox, later, open, to_send, to_cancel }
     }
 
     /// Sends permit requests and reconnects as needed, until all handles to the stream are dropped.
@@ -86,7 +79,7 @@ impl StreamTask {
             let node = self.client.nodes().pick();
             let (began, mut has_answered) = (Instant::now(), false);
             let Err(status) = self.converse(&node, &mut has_answered).await else {
-                return self.ask_for_lost_answers();
+                return;
             };
             let fault = note(self.client.nodes(), &node, status, began);
             if has_answered {
@@ -154,20 +147,16 @@ impl StreamTask {
                     self.to_send.insert(id);
                 }
             }
-            StreamEvent::Cancel(id) => {
+            StreamEvent::Cancel(id, _unfinished) => {
                 self.to_send.remove(&id);
                 let Some(call) = self.open.remove(&id) else { return };
                 if call.is_sent {
                     self.to_cancel.push(id);
                 }
-                if is_own(id) && !call.is_certain {
-                    // An earlier try may have been granted a permit whose response was lost, so check for it and release it.
+                // A try may have been granted a permit, so check for it and release it. A caller that chose the request id may
+                // repeat the request and use that permit.
+                if is_own(id) && (call.is_sent || !call.is_certain) {
                     give_back::give_back(&self.client, &call.acquire.request, call.tries);
-                } else if is_own(id) && call.is_sent {
-                    self.given_up.push_back((Instant::now(), call));
-                }
-                while self.given_up.front().is_some_and(|(at, _)| at.elapsed() > ANSWERS_CROSS_FOR) {
-                    self.given_up.pop_front();
                 }
             }
         }
@@ -238,19 +227,10 @@ impl StreamTask {
         });
     }
 
-    /// Resends each cancelled request to learn whether it was granted a permit, and releases that permit. Called when the stream
-    /// has ended, because the original responses can then no longer arrive.
-    fn ask_for_lost_answers(&mut self) {
-        for (_, call) in self.given_up.drain(..) {
-            give_back::give_back(&self.client, &call.acquire.request, call.tries);
-        }
-    }
-
     /// Handles a broken stream, whose requests in flight may have been granted. Each request is queued to be resent, or fails if
     /// the error is permanent or the retry would miss its deadline.
     fn broke(&mut self, fault: &TryError, pause: Duration) {
         self.to_cancel.clear();
-        self.ask_for_lost_answers();
         let (again_at, is_final) = (Instant::now() + pause, matches!(fault.verdict(), RetryVerdict::Final));
         for (id, mut call) in std::mem::take(&mut self.open) {
             call.is_certain &= !call.is_sent;

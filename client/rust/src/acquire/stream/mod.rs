@@ -152,7 +152,11 @@ impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if self.is_open {
             // If the send fails, the stream has ended, which already cancelled the request.
-            let _ = self.stream.events.lock().send(StreamEvent::Cancel(self.id));
+            let _ = self
+                .stream
+                .events
+                .lock()
+                .send(StreamEvent::Cancel(self.id, self.stream.client.background().open()));
         }
     }
 }
