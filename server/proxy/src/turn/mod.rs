@@ -16,7 +16,12 @@ use tokio::time::{Instant, sleep};
 use tollgate_client::{Acquire, Coalesced, Denial, DenialReason, Error, SharedResult};
 
 use self::request::{decide, decide_in_queue, request};
-pub use self::{lanes::PrefetchPool, outlook::time_to_grant, request::Queued, ticket::Ticket};
+pub use self::{
+    lanes::PrefetchPool,
+    outlook::time_to_grant,
+    request::Queued,
+    ticket::{InFlight, Ticket},
+};
 use crate::{call::Call, cost::queries, refusal::Refusal, vendor::Demand, wait::DECISION_TIME};
 
 /// How often a call that has already failed requests a permit again, while the cluster's circuit breaker blocks calls to the

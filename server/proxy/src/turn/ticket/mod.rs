@@ -1,12 +1,14 @@
 //! A ticket is the permission to make one vendor call: either the call's own permit or a share of a prefetched permit.
 
 mod end;
+mod hang_up;
 mod settle;
 
 use std::{future::pending, sync::Arc, time::Duration};
 
 use tollgate_client::{Permit, Prefetched};
 
+pub use self::hang_up::InFlight;
 use crate::{
     call::{Call, Labels},
     cost::OpenCall,

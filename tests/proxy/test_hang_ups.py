@@ -1,0 +1,28 @@
+"""A call whose caller hangs up keeps its slot for as long as the vendor works on it, and no longer."""
+
+import re
+
+import pytest
+
+from harness import PATIENCE_S, eventually
+from rig import ONE_SLOT
+
+
+@pytest.mark.parametrize(("method", "status"), [("POST", 200), ("GET", 200), ("GET", 500), ("POST", 429)])
+def test_the_slot_is_free_when_the_vendor_responds(rig, method, status):
+    def respond_later(call):
+        rig.vendor.gate.wait(PATIENCE_S)
+        call.answer(status=status)
+
+    rig.vendor.script = respond_later
+    proxy = rig.start(ONE_SLOT + 'lease_default = "10m"', "", "--access-log")
+    caller = proxy.send("/slow", method)
+    assert rig.has_calls(1)
+    caller.close()
+    assert eventually(lambda: re.search(r"status\W+499", proxy.log.read_text())), proxy.log.read_text()
+    assert proxy.call("/other", tollgate_max_wait="0s", tollgate_consumer="other").outcome == (429, "proxy")
+
+    rig.vendor.gate.set()
+    assert rig.has_used("slot", 0)
+    assert rig.vendor.paths() == ["/slow"]
+    assert bool(rig.cluster.refusals(rig.resource)) == (status == 429)
