@@ -27,8 +27,7 @@ use crate::{
 /// use tower::{ServiceBuilder, service_fn};
 ///
 /// # fn example(client: Client) {
-/// let rules = CallRules::new(Limiter::new(client).vendor("hubspot"), "hubspot/acme")
-///     .idempotent_if(|request: &http::Request<String>| request.method().is_idempotent())
+/// let rules = CallRules::<http::Request<String>>::new(Limiter::new(client).vendor("hubspot"), "hubspot/acme")
 ///     .prepare(|request, permit| drop(request.headers_mut().insert("x-app", permit.key().parse().expect("a key is ASCII"))));
 /// let service = ServiceBuilder::new()
 ///     .layer(PermitLayer::new(rules))

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
-use reqwest::{Body, Request, Response, ResponseBuilderExt};
+use reqwest::{Body, Request, Response, ResponseBuilderExt, Url};
 use reqwest_middleware::{ClientWithMiddleware, Error, Middleware, Next};
 use tokio::runtime::Handle;
 
@@ -35,14 +35,13 @@ use crate::{
 /// use tollgate_client::{CallRules, Client, Limiter, PermitMiddleware};
 ///
 /// # fn example(client: Client) {
-/// let rules = CallRules::new(Limiter::new(client).vendor("salesforce"), "salesforce/acme")
-///     .idempotent_if(|request: &reqwest::Request| request.method().is_idempotent());
+/// let rules = CallRules::new(Limiter::new(client).vendor("salesforce"), "salesforce/acme");
 /// let http = ClientBuilder::new(reqwest::Client::new()).with(PermitMiddleware::new(rules)).build();
 /// # drop(http);
 /// # }
 /// ```
 ///
-/// **Timeouts.** A request's timeout (`RequestBuilder::timeout`) also bounds the wait for its permit. The middleware cannot see
+/// **Timeouts.** A request's timeout (`RequestBuilder::timeout`) also bounds each wait for a permit. The middleware cannot see
 /// the HTTP client's timeout (`ClientBuilder::timeout`), which restarts for each try after the permit is granted. To bound the
 /// wait, use [`Limiter::wait_up_to`](crate::Limiter::wait_up_to), which is 90 s by default.
 ///
@@ -103,15 +102,15 @@ impl PermitMiddleware {
     }
 
     /// Builds the feedback for a vendor's response. For a 4xx, a 5xx or a status in `bodies_of`, this includes the start of the
-    /// body, which is then put back for the caller to read. `written_path` is the request's path, unless it only reads.
+    /// body, which is then put back for the caller to read. `written_url` is the request's URL, unless it only reads.
     async fn examined(
         bodies_of: &[StatusCode],
-        written_path: Option<&str>,
+        written_url: Option<Url>,
         mut response: Response,
     ) -> reqwest_middleware::Result<Examined> {
         let status = response.status();
         let mut answer = Answer::of(status, response.headers());
-        answer.follows_write = written_path.is_some_and(|path| path != response.url().path());
+        answer.follows_write = written_url.is_some_and(|url| !is_same_target(&url, response.url()));
         if !status.is_client_error() && !status.is_server_error() && !bodies_of.contains(&status) {
             return Ok(Examined { answer, response, is_whole: false });
         }
@@ -176,11 +175,11 @@ impl Middleware for PermitMiddleware {
             let send = move |permit: Arc<Permit>| {
                 let (request, sender, bodies_of, mut extensions) =
                     (next_request(&permit), sender.clone(), bodies_of.clone(), extensions.clone());
-                let written = written_path(&request);
+                let written = written_url(&request);
                 async move {
                     Self::examined(
                         &bodies_of,
-                        written.as_deref(),
+                        written,
                         sender.execute_with_extensions(request, &mut extensions).await?,
                     )
                     .await
@@ -195,10 +194,10 @@ impl Middleware for PermitMiddleware {
                 let (request, next, lent) = (next_request(&permit), next.clone(), &lent);
                 async move {
                     let mut extensions = mem::take(&mut *lent.lock());
-                    let written = written_path(&request);
+                    let written = written_url(&request);
                     let response = next.run(request, &mut extensions).await;
                     *lent.lock() = extensions;
-                    Self::examined(&self.bodies_of, written.as_deref(), response?).await
+                    Self::examined(&self.bodies_of, written, response?).await
                 }
             };
             let result = limiter.forward(acquire, send).await;
@@ -219,8 +218,13 @@ impl Middleware for PermitMiddleware {
     }
 }
 
-fn written_path(request: &Request) -> Option<String> {
-    (!request.method().is_safe()).then(|| request.url().path().to_owned())
+fn written_url(request: &Request) -> Option<Url> {
+    (!request.method().is_safe()).then(|| request.url().clone())
+}
+
+/// Compares two URLs without their user names and fragments, which reqwest may remove.
+fn is_same_target(first: &Url, second: &Url) -> bool {
+    first.origin() == second.origin() && first.path() == second.path() && first.query() == second.query()
 }
 
 /// A denial as the response of a vendor.
@@ -299,7 +303,7 @@ impl http_body::Body for Rejoined {
 }
 
 /// Reports the status and the headers. To report the error code in the body, read the body yourself and pass it to
-/// [`Answer::body`]. The response holds its call's slots until its body has ended. The client reads 256 KiB ahead, so a small
+/// [`Answer::body`]. The response holds its call's slots until its body has ended. The client reads 1 MiB ahead, so a small
 /// response frees the slots before you read it.
 impl Observe for Response {
     fn observe(&self) -> Observation {

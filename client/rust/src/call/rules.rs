@@ -16,10 +16,9 @@ use super::{http_request::HttpRequest, into_acquire::IntoAcquire, limiter::Limit
 ///
 /// # fn example(client: Client) -> CallRules<http::Request<String>> {
 /// CallRules::by(Limiter::new(client).vendor("hubspot"), |client, request: &http::Request<String>| {
-///     let search = if request.uri().path().ends_with("/search") { "search" } else { "" };
-///     client.acquire("hubspot/acme").operation(search).consumer("crm-sync")
+///     let consumer = if request.method().is_safe() { "reports" } else { "crm-sync" };
+///     client.acquire("hubspot/acme").consumer(consumer)
 /// })
-/// .idempotent_if(|request| request.method().is_idempotent() || request.uri().path().ends_with("/search"))
 /// # }
 /// ```
 pub struct CallRules<Request> {
@@ -49,7 +48,8 @@ impl<Request> CallRules<Request> {
         CallRules { limiter, acquire: Box::new(acquire), idempotent: None, prepare: None }
     }
 
-    /// Declares which requests are safe to repeat. By default, [`Limiter::idempotent`] applies to all requests.
+    /// Declares which requests are safe to repeat. This overrides [`Limiter::idempotent`] and the preset's routes, which know
+    /// exceptions such as a PUT that adds a comment.
     #[must_use]
     pub fn idempotent_if(
         mut self,

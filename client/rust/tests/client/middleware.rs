@@ -483,7 +483,14 @@ async fn flush_waits_for_the_release_of_a_dropped_permit() {
 #[tokio::test(start_paused = true)]
 async fn a_write_is_not_repeated_if_its_redirect_is_refused() {
     let node = Node::in_memory().await;
-    let vendor = Vendor::answering([answer(429, ""), answer(200, "")]);
-    let response = vendor.behind(rules(&node)).post("http://vendor.example/orders").send().await.unwrap();
-    assert_eq!((response.status().as_u16(), response.url().as_str()), (429, URL));
+    for (url, status) in [
+        ("http://vendor.example/orders?page=2", 429),
+        ("http://vendor.example/contacts", 429),
+        ("http://other.example/contacts?page=2", 429),
+        ("http://jane@vendor.example:80/contacts?page=2#not-redirected", 200),
+    ] {
+        let vendor = Vendor::answering([answer(429, ""), answer(200, "")]);
+        let response = vendor.behind(rules(&node)).post(url).send().await.unwrap();
+        assert_eq!((response.status().as_u16(), response.url().as_str()), (status, URL), "{url}");
+    }
 }
