@@ -38,7 +38,7 @@
 //! # What a call can return
 //!
 //! * **A response** holds its slot until its body has ended. If you drop it unread, the client reads the rest, up to 1 MiB and for 5 s. A
-//!   `reqwest::Response` does this by itself and reads 256 KiB ahead, so you can collect small responses and read them later. Wrap any other
+//!   `reqwest::Response` does this by itself and reads 1 MiB ahead, so you can collect small responses and read them later. Wrap any other
 //!   `http::Response` in `HeldBody::of`.
 //! * **Text, numbers and lists** mean that the vendor served the call. Otherwise return an error, as `error_for_status()?` does.
 //! * **A value of your own** is returned with an [`Answer`], which can also give the call's cost: `(Answer::new(200).cost(3), contact)`.

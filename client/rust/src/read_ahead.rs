@@ -20,7 +20,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum number of bytes of a body that are buffered before the program reads them.
-const AHEAD_BYTES_MAX: usize = 256 << 10;
+const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 type FrameResult = Result<Frame<Bytes>, Box<dyn Error + Send + Sync>>;
 

@@ -23,10 +23,10 @@ use crate::{
     transport::attempt::Failed,
 };
 
-/// The client requests a replacement for a permit that has already expired when it arrives. It always does so this many times in
-/// a row, and after that only until the request's maximum wait is over. Without a bound, it could loop forever: every permit
-/// arrives expired if the cluster takes longer to respond than the resource's `dispatch_tolerance`.
-const LATE_MIN: u32 = 3;
+/// The client requests a replacement for a permit that has already expired when it arrives. It gives up once this many permits in
+/// a row have expired and the request's maximum wait is over. Without a bound, it could loop forever: every permit arrives expired
+/// if the cluster takes longer to respond than the resource's `dispatch_tolerance`.
+const LATE_MIN: u32 = 4;
 
 /// If a permit has already expired when it arrives, the client sleeps this long before it requests a replacement. Immediate
 /// retries would keep both the client and the cluster busy.
@@ -146,7 +146,7 @@ async fn keep_asking(
         if acquire.keep.gives_back && matches!(decided, Err(Error::OutcomeUnknown { .. })) {
             give_back::give_back(&acquire.client, &acquire.request, 1);
         }
-        let may_go_on = late < LATE_MIN || acquire.wait.is_some_and(|wait| wait > began.elapsed());
+        let may_go_on = late + 1 < LATE_MIN || acquire.wait.is_some_and(|wait| wait > began.elapsed());
         let Some(until) = dispatch_until(&decided).filter(|_| may_go_on || acquire.keep.only_usable) else {
             return decided;
         };

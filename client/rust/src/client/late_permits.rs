@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The minimum interval between two warnings that a permit expired before it could be used.
-const WARN_EVERY: Duration = Duration::from_secs(10);
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// When the client last warned that a permit expired before it could be used.
 #[derive(Default)]

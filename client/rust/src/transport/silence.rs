@@ -13,7 +13,7 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a request is retried if no node has ever responded to this client. The nodes may be starting, or their addresses may
 /// be wrong.
-const FIRST_CONTACT: Duration = Duration::from_secs(5);
+const FIRST_CONTACT: Duration = Duration::from_secs(6);
 
 /// If a new client's first request gets no response for this long, the client pings a node to check that the address is right.
 /// Most requests get a response sooner, and need no ping.
