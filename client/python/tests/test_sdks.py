@@ -147,11 +147,16 @@ def test_a_denied_redirect_of_a_write_is_no_429(node, client):
     assert http.post("http://vendor/contacts").status_code == 429
 
 
-def test_a_denial_is_no_429_when_an_sdk_retries_a_write(node, client):
-    deny(node)
-    http = httpx2.Client(transport=tollgate.Transport(client, "a", transport=responding(200)))
-    with pytest.raises(tollgate.Denied):
-        http.post("http://vendor", headers={"x-stainless-retry-count": "1"})
+def test_a_denial_is_a_connection_error_when_an_sdk_retries_a_write(node, client):
+    def drop(request):
+        raise httpx2.ReadError("the connection broke", request=request)
+
+    deny(node, after=1)
+    http = httpx2.Client(transport=tollgate.Transport(client, "a", transport=httpx2.MockTransport(drop)))
+    sdk = openai.OpenAI(api_key="key", base_url="http://vendor", http_client=http, max_retries=1)
+    with pytest.raises(openai.APIConnectionError) as raised:
+        sdk.batches.cancel("batch")
+    assert isinstance(raised.value.__cause__.__cause__, tollgate.Denied)
 
 
 def test_a_write_is_not_repeated_if_its_redirect_is_refused(node, client):

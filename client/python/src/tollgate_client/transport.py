@@ -15,6 +15,7 @@ from tollgate_client.async_client import AsyncClient
 from tollgate_client.cancelled import outliving_caller
 from tollgate_client.client import Client
 from tollgate_client.clock import Seconds
+from tollgate_client.errors import Denied
 from tollgate_client.limited import Idempotent, LimitedRequests, OptionsFor, RequestOptions
 from tollgate_client.permit import AsyncPermit, BasePermit, Permit
 from tollgate_client.request import PermitOptions
@@ -87,7 +88,13 @@ class _Transport(Generic[C]):
         path, respond = request.url.raw_path.decode(), partial(_unread, library, 429)
         timeout = None if timeouts == _UNSET_TIMEOUTS else timeouts.get("read")
         body = b"".join(request.stream) if isinstance(request.stream, library.ByteStream) else None
-        return self._limited.send(request, permits, work, respond, path, body, timeout)
+        try:
+            return (yield from self._limited.send(request, permits, work, respond, path, body, timeout))
+        except Denied as denied:
+            if "x-stainless-retry-count" not in request.headers:
+                raise
+            # OpenAI's SDK would pass `Denied` on, and its caller would conclude that nothing was sent.
+            raise library.TransportError(f"an earlier try may have taken effect, and the next was denied: {denied}") from denied
 
 
 class Transport(_Transport[Client], BaseTransport, BaseTransport2):
