@@ -28,9 +28,12 @@ pub const COUNT_MAX: usize = 256;
 /// limiter is then the bottleneck.
 const DEFAULT_COUNT_MAX: usize = 16;
 
-/// How many new connections a thread may start serving between two polls for I/O (tokio polls about every 60 tasks). The limit
-/// keeps a burst of new connections from starving the existing connections. See [`Start::InTurn`].
-const STARTS_PER_ROUND: usize = 4;
+/// The most tasks that a node's thread runs in one *round*, that is, between two polls for I/O. This is tokio's default.
+const ROUND_DEFAULT: u32 = 61;
+
+/// A thread starts serving one new connection for every 15 tasks that a round may have. The limit keeps a burst of new connections
+/// from starving the existing connections. See [`Start::InTurn`].
+const TASKS_PER_START: u32 = 15;
 
 /// Returns the default number of connection threads: the cores available under the process's affinity and cgroup, less one for
 /// the thread that runs Raft and the limiter.
@@ -71,9 +74,15 @@ struct LoadGuard(Arc<Thread>);
 impl ThreadPool {
     /// Starts `count` threads, at least one.
     pub fn start(count: usize) -> io::Result<ThreadPool> {
-        let runtimes = (0..count.max(1)).map(|_| Builder::new_current_thread().enable_all().build());
+        ThreadPool::with_round(count, ROUND_DEFAULT)
+    }
+
+    /// Starts threads that run up to `round` ready tasks between two polls for I/O.
+    pub fn with_round(count: usize, round: u32) -> io::Result<ThreadPool> {
+        let runtimes = (0..count.max(1))
+            .map(|_| Builder::new_current_thread().event_interval(round).enable_all().build());
         let runtimes = runtimes.collect::<io::Result<Vec<_>>>()?;
-        let threads = Threads::of(runtimes.iter().map(|runtime| runtime.handle().clone()));
+        let threads = Threads::of(runtimes.iter().map(|runtime| runtime.handle().clone()), round);
         let mut pool = ThreadPool { threads, stop: CancellationToken::new(), running: Vec::new() };
         for (index, runtime) in runtimes.into_iter().enumerate() {
             let stop = pool.stop.clone();
@@ -106,14 +115,14 @@ impl Drop for ThreadPool {
 impl Threads {
     /// Returns a set that contains only the calling thread.
     pub fn current() -> Threads {
-        Threads::of([Handle::current()])
+        Threads::of([Handle::current()], ROUND_DEFAULT)
     }
 
-    fn of(runtimes: impl IntoIterator<Item = Handle>) -> Threads {
+    fn of(runtimes: impl IntoIterator<Item = Handle>, round: u32) -> Threads {
         let thread = |runtime| Thread {
             runtime,
             tasks: AtomicUsize::new(0),
-            starts: Semaphore::new(STARTS_PER_ROUND),
+            starts: Semaphore::new((round / TASKS_PER_START).max(1) as usize),
         };
         Threads(runtimes.into_iter().map(thread).map(Arc::new).collect())
     }

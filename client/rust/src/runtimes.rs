@@ -7,6 +7,8 @@ use std::{future::pending, sync::OnceLock, thread};
 
 use tokio::runtime::{Builder, Handle};
 
+static SHARED: OnceLock<Runtimes> = OnceLock::new();
+
 /// The tokio runtimes on which a client runs its tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct Runtimes {
@@ -22,7 +24,6 @@ impl Runtimes {
     /// # Panics
     /// If the system cannot create a thread, like [`thread::spawn`].
     pub(crate) fn shared() -> Runtimes {
-        static SHARED: OnceLock<Runtimes> = OnceLock::new();
         let start = || Runtimes { asking: start("tollgate-ask"), returning: start("tollgate-return") };
         SHARED.get_or_init(start).clone()
     }
@@ -33,6 +34,14 @@ impl Runtimes {
             Ok(current) => Runtimes { asking: current.clone(), returning: current },
             Err(_) => Runtimes::shared(),
         }
+    }
+}
+
+/// On one of the two shared threads, lets the program's threads use the core. Elsewhere, this would only delay the program.
+pub(crate) fn yield_to_program() {
+    if SHARED.get().is_some_and(|own| [own.asking.id(), own.returning.id()].contains(&Handle::current().id()))
+    {
+        thread::yield_now();
     }
 }
 

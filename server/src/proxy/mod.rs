@@ -58,6 +58,10 @@ const DRAIN: Duration = Duration::from_secs(5);
 /// At shutdown, how long calls may keep waiting for a permit after the proxy has stopped accepting new calls.
 const WAITS_END_AFTER: Duration = Duration::from_secs(5);
 
+/// The most ready tasks that a thread runs between two polls for I/O. The permit requests and releases of such a round share
+/// messages and log entries, so long rounds make a busy proxy and its cluster more efficient. A round ends early if no task is ready.
+const ROUND: u32 = 1_024;
+
 /// Everything that a command says about its proxy.
 pub struct Setup {
     /// The proxy's flags.
@@ -144,7 +148,8 @@ impl ProxyServer {
             None => Traces::default(),
         };
 
-        let pool = ThreadPool::start(threads::default_count()).map_err(|error| error.to_string())?;
+        let pool =
+            ThreadPool::with_round(threads::default_count(), ROUND).map_err(|error| error.to_string())?;
         let (threads, draining) = (pool.threads().clone(), CancellationToken::new());
         let monitoring =
             services::monitoring(proxy.clone(), registry, flags.require_tokens, draining.clone());

@@ -40,5 +40,5 @@ async fn older_tasks_run_between_the_starts_of_a_crowd() {
         }
         rounds
     });
-    assert!(older.await.unwrap() >= 1_000 / STARTS_PER_ROUND / 2);
+    assert!(older.await.unwrap() >= 1_000 / (ROUND_DEFAULT / TASKS_PER_START) as usize / 2);
 }

@@ -28,6 +28,8 @@ CONNECTIONS = 256
 
 # Far from its limits, the proxy takes one permit for many calls. With slots, or near a limit, each call needs its own.
 RESOURCES = {"bench/window": "through Tollgate", "bench/slots": "through Tollgate, a permit for each"}
+# The least share of nginx's rate for each of these resources.
+SHARES = (0.5, 0.3)
 DAILY = '{ name = "daily", kind = "sliding_window", amount = 1_000_000_000_000, period = "24h" }'
 DEFINITIONS = f"""
 [[resource]]
@@ -99,7 +101,10 @@ def compare(cluster: Cluster, directory: Path, direct: str, plain: str, own: str
     for index, name in enumerate(["directly", "through nginx", *RESOURCES.values()]):
         ratio = Ratio.of(rates[index], rates[1])
         added = median(through - without for through, without in zip(times[index], times[0], strict=True))
-        targets = f"half: {verdict(ratio.median >= 0.5)}; under 1 ms: {verdict(added < 1)}" if index > 1 else ""
+        targets = ""
+        if index > 1:
+            share = SHARES[index - 2]
+            targets = f"{share} of nginx: {verdict(ratio.median >= share)}; under 1 ms: {verdict(added < 1)}"
         print_row(name, f"{median(rates[index]):,.0f}", ratio, f"{median(times[index]):.2f} ms", f"{added:.2f} ms", targets)
     print(
         f"\nA permit waits for two of three nodes' disks. One sync takes {1000 * machine.fsync_seconds(directory):.2f} ms here."

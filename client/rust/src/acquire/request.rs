@@ -161,7 +161,7 @@ impl Acquire {
     }
 
     /// Runs the request in the task that awaits it, which saves a task and three wake-ups of other threads. This is for the proxy.
-    /// Other requests may then depend on the caller's runtime, so it must never block.
+    /// The caller's runtime must never block, and the client keeps a little state for each such runtime.
     #[doc(hidden)]
     pub fn inline(mut self) -> Acquire {
         self.is_inline = true;

@@ -1,13 +1,13 @@
 //! Sends the release of a permit, and retries it in the background if necessary.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
-use tokio::{sync::oneshot, task::JoinHandle};
+use tokio::{runtime::Handle, sync::oneshot, task::JoinHandle};
 use tollgate_proto::v1;
 use tonic::Code;
 
 use crate::{
-    client::Client,
+    client::{Client, background::JobGuard},
     clock::{Expiry, SleepAwareInstant},
     error::{Error, Violation},
     permit::{lease::LEASE_DEFAULT, released::Released},
@@ -48,7 +48,7 @@ pub(crate) async fn end(
         // The send fails only if the caller has stopped waiting.
         let _ = reply.send(ended);
         if let Some(held_until) = held_until.filter(|_| is_late) {
-            Box::pin(end_later(&client, request, held_until)).await;
+            Box::pin(end_later(&client, &mut request, Some(held_until))).await;
         }
     });
     let ended = ended.await.unwrap_or_else(|_| Err(Failed::without_runtime().error));
@@ -62,19 +62,46 @@ pub(crate) async fn end(
 /// lease.
 pub(crate) fn in_background(
     client: &Client,
-    request: v1::ReleasePermitRequest,
+    mut request: v1::ReleasePermitRequest,
     held_until: Option<Expiry>,
 ) -> JoinHandle<()> {
-    let held_until = held_until.unwrap_or_else(|| SleepAwareInstant::now().lasting(LEASE_DEFAULT));
     let working = client.clone();
     // Boxed, so that the caller's thread allocates and copies only a small job.
-    client.in_background(async move { Box::pin(end_later(&working, request, held_until)).await })
+    client.in_background(async move { Box::pin(end_later(&working, &mut request, held_until)).await })
 }
 
-async fn end_later(client: &Client, mut request: v1::ReleasePermitRequest, held_until: Expiry) {
+/// Like [`in_background`], but on the caller's runtime if it has one.
+pub(crate) fn inline(client: Client, request: v1::ReleasePermitRequest, held_until: Option<Expiry>) {
+    let mut release = InlineRelease { open: Some(client.background().open()), client, request, held_until };
+    let Ok(runtime) = Handle::try_current() else { return drop(release) };
+    runtime.spawn(async move {
+        end_later(&release.client, &mut release.request, release.held_until).await;
+        release.open = None;
+    });
+}
+
+/// A release on the caller's runtime. If that runtime shuts down first, the client's own thread takes the release over.
+struct InlineRelease {
+    client: Client,
+    request: v1::ReleasePermitRequest,
+    held_until: Option<Expiry>,
+    /// `None` once the release has ended.
+    open: Option<JobGuard>,
+}
+
+impl Drop for InlineRelease {
+    fn drop(&mut self) {
+        if self.open.is_some() {
+            in_background(&self.client, mem::take(&mut self.request), self.held_until);
+        }
+    }
+}
+
+async fn end_later(client: &Client, request: &mut v1::ReleasePermitRequest, held_until: Option<Expiry>) {
+    let held_until = held_until.unwrap_or_else(|| SleepAwareInstant::now().lasting(LEASE_DEFAULT));
     loop {
         match read(client.call_in_background(held_until, |attempt| attempt.release(request.clone())).await) {
-            Err(error) if leave_out(&mut request, &error) => {}
+            Err(error) if leave_out(request, &error) => {}
             Err(error) => {
                 return tracing::debug!(%error, "could not release a permit; it expires with its lease");
             }

@@ -25,8 +25,9 @@ const RENEW_AFTER: u32 = 3;
 /// The pause after a failed renewal. Each renewal already includes its own retries.
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
 
-/// A renewal task starts up to this long after the grant. Many permits are released sooner, and so never need one.
-const START_WITHIN: Duration = Duration::from_millis(100);
+/// A renewal task starts between half of this time and this time after the grant. Many permits are released sooner, and so never
+/// need one.
+const START_WITHIN: Duration = Duration::from_millis(500);
 
 /// Shortens `span` for clock drift, so that it ends on this machine's clock before it ends on the server's.
 pub(crate) fn safe(span: Duration) -> Duration {
@@ -129,15 +130,17 @@ impl Lease {
 pub(crate) struct NewLeases(Mutex<Vec<Arc<Mutex<RenewalTask>>>>);
 
 impl NewLeases {
-    /// Starts `task` within [`START_WITHIN`], unless it is stopped first. One timer serves all leases of that period.
+    /// Starts `task` within [`START_WITHIN`], unless it is stopped first. One timer serves many leases.
     fn add(client: Client, task: Arc<Mutex<RenewalTask>>) {
         let mut tasks = client.new_leases().0.lock();
         tasks.push(task);
         if tasks.len() == 1 {
             drop(tasks);
             client.runtimes().returning.clone().spawn(async move {
-                sleep(START_WITHIN).await;
+                sleep(START_WITHIN / 2).await;
                 let tasks = mem::take(&mut *client.new_leases().0.lock());
+                // The newest of these leases has only just begun.
+                sleep(START_WITHIN / 2).await;
                 tasks.iter().for_each(|task| task.lock().start());
             });
         }

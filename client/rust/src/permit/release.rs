@@ -184,11 +184,15 @@ impl Release {
 
     /// Releases the permit in the background. [`Client::close`] waits for the release.
     pub fn detach(self) {
-        let Release { client, request, permit, held_until, .. } = self;
-        if let Some(permit) = permit {
-            permit.ended();
-        }
-        ending::in_background(&client, request, held_until);
+        self.permit.inspect(Permit::ended);
+        ending::in_background(&self.client, self.request, self.held_until);
+    }
+
+    /// Like `detach`, but on the caller's runtime, which must never block. This is for the proxy: see [`crate::Acquire::inline`].
+    #[doc(hidden)]
+    pub fn detach_inline(self) {
+        self.permit.inspect(Permit::ended);
+        ending::inline(self.client, self.request, self.held_until);
     }
 }
 

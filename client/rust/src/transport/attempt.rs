@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use futures_util::{FutureExt, future::Either};
 use tokio::time::{self, Instant, sleep};
 use tollgate_proto::v1::{
     self, permit_service_client::PermitServiceClient, stream_answer::Answer, stream_call::Call,
@@ -125,37 +126,39 @@ pub(crate) struct Try {
 
 impl Try {
     /// Sends a permit request, together with concurrent ones if possible.
-    pub(crate) async fn acquire(
+    pub(crate) fn acquire(
         self,
         request: v1::AcquirePermitRequest,
-    ) -> Result<Response<v1::AcquirePermitResponse>, Status> {
-        match self.permit_call(Call::Acquire(request)).await?.into_parts() {
+    ) -> impl Future<Output = Result<Response<v1::AcquirePermitResponse>, Status>> {
+        self.permit_call(Call::Acquire(request)).map(|answer| match answer?.into_parts() {
             (metadata, Answer::Acquired(message), extensions) => {
                 Ok(Response::from_parts(metadata, message, extensions))
             }
             _ => Err(Status::internal(FOREIGN_ANSWER)),
-        }
+        })
     }
 
     /// Sends a release, together with concurrent ones if possible.
-    pub(crate) async fn release(
+    pub(crate) fn release(
         self,
         request: v1::ReleasePermitRequest,
-    ) -> Result<Response<v1::ReleasePermitResponse>, Status> {
-        match self.permit_call(Call::Release(request)).await?.into_parts() {
+    ) -> impl Future<Output = Result<Response<v1::ReleasePermitResponse>, Status>> {
+        self.permit_call(Call::Release(request)).map(|answer| match answer?.into_parts() {
             (metadata, Answer::Released(message), extensions) => {
                 Ok(Response::from_parts(metadata, message, extensions))
             }
             _ => Err(Status::internal(FOREIGN_ANSWER)),
-        }
+        })
     }
 
-    async fn permit_call(self, call: Call) -> Result<Response<Answer>, Status> {
+    fn permit_call(self, call: Call) -> impl Future<Output = Result<Response<Answer>, Status>> {
         if !matches!(self.channel, Link::Http2(_)) {
-            return Box::pin(self.single(call)).await;
+            return Either::Left(Box::pin(self.single(call)));
         }
         let (node, purpose, timeout) = (self.node.clone(), self.purpose, self.timeout);
-        node.multiplexer(purpose).send((&node, purpose), (call, timeout), |call| self.single(call)).await
+        Either::Right(
+            node.multiplexer(purpose).send((&node, purpose), (call, timeout), |call| self.single(call)),
+        )
     }
 
     async fn single(self, call: Call) -> Result<Response<Answer>, Status> {
@@ -283,9 +286,7 @@ where
         if let Some(waiter) = &mut waiter {
             waiter.polled_at = is_poll.then_some(began);
         }
-        let answer = time::timeout(timeout, ask(attempt)).await;
-        drop(seat);
-        let status = match answer {
+        let status = match time::timeout(timeout, ask(attempt)).await {
             Ok(Ok(response)) => {
                 nodes.answered(&node, response.metadata());
                 return Ok(Answered { message: response.into_inner(), asked_at, repeated });
@@ -293,6 +294,7 @@ where
             Ok(Err(status)) => status,
             Err(_) => Status::deadline_exceeded(format!("no answer within {timeout:?}")),
         };
+        drop(seat);
         let fault = note(nodes, &node, status, began);
         let (at_least, certain) = match fault.verdict() {
             RetryVerdict::Final => return Err(Failed { error: fault.into_error(!repeated), repeated }),

@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     runtimes::Runtimes,
     transport::{
-        link::Link, multiplex::Multiplexer, network::Network, purpose::Purpose, route::Route,
+        link::Link, multiplex::Multiplexers, network::Network, purpose::Purpose, route::Route,
         timeouts::CONNECT_TIMEOUT,
     },
 };
@@ -39,8 +39,7 @@ pub(crate) struct Connections {
     returning: Channel,
     /// Finds out whether HTTP/2, HTTP/1.1 or a network proxy reaches the node. `None` for a channel that the user supplied.
     route: Option<Arc<Route>>,
-    /// The stream of concurrent permit calls on each connection, by [`Purpose`].
-    pub(super) multiplexers: [Arc<Multiplexer>; 3],
+    pub(super) multiplexers: Multiplexers,
 }
 
 impl Connections {

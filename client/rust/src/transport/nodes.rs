@@ -309,8 +309,8 @@ impl Node {
         self.security.token()
     }
 
-    pub(super) fn multiplexer(&self, purpose: Purpose) -> &Arc<Multiplexer> {
-        &self.connections.multiplexers[purpose as usize]
+    pub(super) fn multiplexer(&self, purpose: Purpose) -> Arc<Multiplexer> {
+        self.connections.multiplexers.of_this_runtime(purpose)
     }
 
     pub(crate) fn channel(&self, purpose: Purpose) -> Link {

@@ -70,6 +70,8 @@ pub struct Script {
     pub streams: usize,
     /// How many calls have arrived on streams.
     pub streamed: usize,
+    /// How many calls each message on a stream had.
+    pub message_sizes: Vec<usize>,
     /// Otherwise the node refuses streams, so that every call arrives by itself.
     pub has_streams: bool,
     /// A grant crosses the client's message that it gives up.
@@ -305,6 +307,7 @@ impl Default for Script {
             held: 0,
             streams: 0,
             streamed: 0,
+            message_sizes: Vec::new(),
             has_streams: false,
             grants_when_cancelled: false,
             on_acquire: Box::new(|_, n| granted(plain(&format!("p0-{n:x}")))),
@@ -489,6 +492,7 @@ impl Behaviour {
         let mut places = BTreeMap::new();
         while let Ok(Some(message)) = calls.message().await {
             self.0.lock().streamed += message.calls.len();
+            self.0.lock().message_sizes.push(message.calls.len());
             for StreamCall { id, call, .. } in message.calls {
                 let request = match call {
                     Some(stream_call::Call::Acquire(request)) => request,

@@ -259,3 +259,17 @@ async fn what_was_granted_unheard_is_asked_for_until_that_is_decided() {
     }
     eventually(|| node.script().releases.iter().any(|release| release.permit_id == "unheard")).await;
 }
+
+#[test]
+fn an_inline_release_outlives_its_runtime() {
+    let outer = tokio::runtime::Runtime::new().unwrap();
+    let slots = Slots::default();
+    let node = outer.block_on(slots.node());
+    let client = node.client();
+    let program = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    program.block_on(async { client.acquire("r").inline().await.unwrap().release().cost(7).detach_inline() });
+    assert_eq!(slots.held(), 1);
+    drop(program);
+    outer.block_on(eventually(|| slots.held() == 0));
+    assert_eq!(node.script().releases[0].cost, Some(7));
+}

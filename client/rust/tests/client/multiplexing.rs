@@ -123,3 +123,12 @@ async fn a_dropped_wait_leaves_the_queue() {
     waiting.abort();
     eventually(|| node.script().held == 0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_start_of_a_large_burst_is_sent_ahead_of_the_rest() {
+    let (node, client) = connected().await;
+    node.script().message_sizes.clear();
+    let permits = join_all((0..200).map(|_| client.acquire("r").into_future())).await;
+    assert!(permits.iter().all(Result::is_ok));
+    assert_eq!(node.script().message_sizes, [128, 72]);
+}

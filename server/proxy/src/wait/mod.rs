@@ -134,11 +134,8 @@ impl Wait {
     }
 
     async fn counted_after<T>(&self, delay: Duration, phase: impl Future<Output = T>) -> Result<T, Refusal> {
-        let mut phase = pin!(phase);
-        // Most of these futures complete immediately, so poll once before creating a timer.
-        if let Some(done) = phase.as_mut().now_or_never() {
-            return Ok(done);
-        }
+        let phase = pin!(phase);
+        // Most phases complete immediately. `count` is then never polled, and creates no timer.
         let count = async {
             if let Some(Replay(stop)) = &self.replay {
                 return stop.cancelled().await;

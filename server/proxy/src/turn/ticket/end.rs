@@ -64,7 +64,8 @@ impl Ticket {
         complete: impl FnOnce(Release) -> Release,
     ) {
         if let Some(permit) = self.permit.take() {
-            complete(self.real_cost.into_iter().fold(self.release(permit, outcome), Release::cost)).detach();
+            complete(self.real_cost.into_iter().fold(self.release(permit, outcome), Release::cost))
+                .detach_inline();
         }
     }
 

@@ -1,0 +1,243 @@
+//! The calls of one stream: packs them into messages, and passes each answer to its caller.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    future::pending,
+    mem,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::{
+    sync::{Notify, mpsc, oneshot},
+    task::yield_now,
+    time::Instant,
+};
+use tollgate_proto::v1::{self, stream_answer::Answer, stream_call::Call};
+use tonic::{Code, Response, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+use crate::{
+    duration::{from_wire, to_wire},
+    runtimes::yield_to_program,
+    transport::fault::{RetryVerdict, TryError},
+};
+
+/// The most open calls on a stream. A node accepts 10,000, so further calls are sent singly.
+const OPEN_MAX: usize = 8_000;
+
+/// The most calls or cancellations in one message, and the size at which a message takes no more calls. A larger call is sent
+/// singly, because a message over the node's limit of 1 MiB would fail the whole stream.
+const CALLS_MAX: usize = 1_000;
+const BYTES_MAX: usize = 256 << 10;
+
+/// A message with this many calls is sent at once, if the connection has taken the previous one. The cluster then decides the start of
+/// a burst while this thread prepares the rest.
+const CALLS_ENOUGH: usize = 128;
+
+/// A message waits at most this long for further calls.
+const GATHER_MAX: Duration = Duration::from_millis(5);
+
+/// The messages that the connection sends.
+pub(super) type Messages = mpsc::Receiver<v1::StreamPermitsRequest>;
+
+pub(super) type Answered = Result<Response<Answer>, Status>;
+
+/// The calls of one stream.
+pub(super) struct Calls {
+    pub(super) opened_at: Instant,
+    /// The token with which the stream was opened.
+    pub(super) token: Option<String>,
+    table: Mutex<CallTable>,
+    /// Passes messages to the connection. Send only while `table` is locked, so that no cancellation overtakes its call.
+    outbox: mpsc::Sender<v1::StreamPermitsRequest>,
+    /// Notified when there is something to send.
+    has_news: Notify,
+}
+
+#[derive(Default)]
+struct CallTable {
+    last_id: u64,
+    /// The value of `last_id` when the stream was last seen without open calls.
+    idle_at_id: u64,
+    unsent: BTreeMap<u64, Box<v1::StreamCall>>,
+    cancelled: Vec<u64>,
+    open: HashMap<u64, oneshot::Sender<Answered>>,
+    /// The leader that the node has named, until the next answer passes it on.
+    leader: Option<String>,
+    has_ended: bool,
+}
+
+impl Calls {
+    pub(super) fn new(opened_at: Instant, token: Option<String>) -> (Arc<Calls>, Messages) {
+        let (outbox, messages) = mpsc::channel(1);
+        (
+            Arc::new(Calls { opened_at, token, table: Mutex::default(), outbox, has_news: Notify::new() }),
+            messages,
+        )
+    }
+
+    /// Takes the call, unless it is too large, or the stream has ended or is full.
+    pub(super) fn add(self: &Arc<Calls>, call: &mut Option<Call>, timeout: Duration) -> Option<StreamedCall> {
+        let mut table = self.table.lock();
+        if table.has_ended || table.open.len() >= OPEN_MAX || call.as_ref()?.encoded_len() > BYTES_MAX {
+            return None;
+        }
+        table.last_id += 1;
+        let (id, (reply, answer)) = (table.last_id, oneshot::channel());
+        let timeout = Some(to_wire(timeout.max(Duration::from_nanos(1))));
+        table.unsent.insert(id, Box::new(v1::StreamCall { id, call: call.take(), timeout }));
+        table.open.insert(id, reply);
+        if table.unsent.len() == 1 {
+            self.has_news.notify_one();
+        } else if table.unsent.len() >= CALLS_ENOUGH
+            && let Ok(room) = self.outbox.try_reserve()
+        {
+            table.send(room);
+        }
+        Some(StreamedCall { calls: self.clone(), id, answer })
+    }
+
+    /// Sends calls and cancellations as they come. Never returns, because answers may still arrive after the request's body is gone.
+    pub(super) async fn keep_sending(&self) {
+        loop {
+            while self.table.lock().is_all_sent() {
+                self.has_news.notified().await;
+            }
+            self.gather().await;
+            let Ok(room) = self.outbox.reserve().await else { return pending().await };
+            self.table.lock().send(room);
+        }
+    }
+
+    /// Lets other threads and tasks run for as long as they add calls. The first call of a burst would otherwise wake this thread,
+    /// and travel alone in a message and a log entry.
+    async fn gather(&self) {
+        let (until, mut gathered) = (Instant::now() + GATHER_MAX, 0);
+        loop {
+            let unsent = self.table.lock().unsent.len();
+            if unsent <= mem::replace(&mut gathered, unsent) || unsent >= CALLS_MAX || Instant::now() >= until
+            {
+                return;
+            }
+            yield_to_program();
+            yield_now().await;
+        }
+    }
+
+    /// Passes each answer to its call. The answer to a cancelled call is dropped, as for a single call: the caller then finds a
+    /// permit by its request id.
+    pub(super) fn deliver(&self, message: v1::StreamPermitsResponse) {
+        let mut table = self.table.lock();
+        if !message.leader.is_empty() {
+            table.leader = Some(message.leader);
+        }
+        for v1::StreamAnswer { id, answer } in message.answers {
+            let Some(reply) = table.open.remove(&id) else { continue };
+            let mut result = match answer {
+                Some(Answer::Error(error)) => Err(status_of(error)),
+                Some(answer) => Ok(Response::new(answer)),
+                None => Err(Status::internal("the answer is empty")),
+            };
+            if let Some(leader) = table.leader.take().and_then(|leader| leader.parse().ok()) {
+                let metadata = result.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut);
+                metadata.insert("tollgate-leader", leader);
+            }
+            // The send fails only if the caller has just stopped waiting.
+            let _ = reply.send(result);
+        }
+    }
+
+    /// Ends the stream if it has had no calls since the previous check. Returns whether it has ended.
+    pub(super) fn end_if_idle(&self) -> bool {
+        let table = &mut *self.table.lock();
+        table.has_ended =
+            table.open.is_empty() && mem::replace(&mut table.idle_at_id, table.last_id) == table.last_id;
+        table.has_ended
+    }
+
+    /// Ends the stream. Its open calls fail with an unknown outcome.
+    pub(super) fn end(&self) {
+        *self.table.lock() = CallTable { has_ended: true, ..CallTable::default() };
+    }
+
+    /// Tells the calls why their stream did not open, so that they know if nothing was sent. A permanent error may concern only
+    /// streams, so it is not passed on: the calls then fail as on a broken stream, and are retried singly.
+    pub(super) fn fail(&self, status: &Status) {
+        if !matches!(TryError::of_node("", status.clone()).verdict(), RetryVerdict::Final) {
+            let ended = CallTable { has_ended: true, ..CallTable::default() };
+            for reply in mem::replace(&mut *self.table.lock(), ended).open.into_values() {
+                let _ = reply.send(Err(status.clone()));
+            }
+        }
+    }
+}
+
+impl CallTable {
+    fn is_all_sent(&self) -> bool {
+        self.unsent.is_empty() && self.cancelled.is_empty()
+    }
+
+    /// Sends the unsent calls and cancellations that fit into one message.
+    fn send(&mut self, room: mpsc::Permit<'_, v1::StreamPermitsRequest>) {
+        if self.is_all_sent() {
+            return;
+        }
+        let (mut calls, mut bytes) = (Vec::with_capacity(self.unsent.len().min(CALLS_MAX)), 0);
+        while calls.len() < CALLS_MAX
+            && bytes < BYTES_MAX
+            && let Some((_, call)) = self.unsent.pop_first()
+        {
+            bytes += call.encoded_len();
+            calls.push(*call);
+        }
+        let cancelled = self.cancelled.drain(..self.cancelled.len().min(CALLS_MAX)).collect();
+        room.send(v1::StreamPermitsRequest { calls, cancelled });
+    }
+}
+
+/// The status with which a single call would have failed.
+pub(in crate::transport) fn status_of(error: v1::CallError) -> Status {
+    let mut details = ErrorDetails::with_error_info(&error.reason, "tollgate", HashMap::new());
+    if !error.field.is_empty() {
+        details.add_bad_request_violation(&error.field, &error.message);
+    }
+    if let Some(wait) = error.retry_after {
+        details.set_retry_info(Some(from_wire(wait)));
+    }
+    Status::with_error_details(Code::from_i32(error.code), error.message, details)
+}
+
+/// Resolves to the answer of a call on a stream. Dropping it before then cancels the call.
+pub(in crate::transport) struct StreamedCall {
+    calls: Arc<Calls>,
+    id: u64,
+    answer: oneshot::Receiver<Answered>,
+}
+
+impl Future for StreamedCall {
+    type Output = Answered;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answered> {
+        let broken = |_| Err(Status::unavailable("the stream of permit calls broke"));
+        self.answer.poll_unpin(context).map(|answer| answer.unwrap_or_else(broken))
+    }
+}
+
+impl Drop for StreamedCall {
+    fn drop(&mut self) {
+        if self.answer.is_terminated() {
+            return;
+        }
+        let mut table = self.calls.table.lock();
+        if table.open.remove(&self.id).is_some() && table.unsent.remove(&self.id).is_none() {
+            table.cancelled.push(self.id);
+            self.calls.has_news.notify_one();
+        }
+    }
+}

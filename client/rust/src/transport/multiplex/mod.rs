@@ -1,0 +1,184 @@
+//! Sends concurrent permit requests and releases to a node together, on one `StreamPermits` stream. A message with many calls costs
+//! the client and the node far less than a gRPC call for each.
+//!
+//! This module replaces only the gRPC call of one try. Deadlines, retries and failover stay in `attempt.rs`. Tries are sent singly
+//! while few are in flight, until the first stream has opened, and wherever none can be opened.
+
+mod calls;
+
+use std::{
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{FutureExt, future::Either, stream};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::{self, Handle},
+    time::{Instant, interval_at, timeout},
+};
+use tollgate_proto::v1::{permit_service_client::PermitServiceClient, stream_call::Call};
+use tonic::Request;
+
+pub(super) use self::calls::status_of;
+use self::calls::{Answered, Calls, Messages};
+use super::{nodes::Node, purpose::Purpose, timeouts::TRY_TIMEOUT};
+
+/// A stream is opened once this many single calls are in flight.
+const CONCURRENT_MIN: usize = 4;
+
+/// A stream takes new calls for this long. Single calls then learn of the leader anew, and a proxy's limit on the size of one
+/// request is reached less often.
+const USED_FOR: Duration = Duration::from_secs(10);
+
+/// A stream without open calls is closed within this time. After a stream has failed, no other is opened for this long.
+const IDLE_FOR: Duration = Duration::from_secs(1);
+
+/// The multiplexers of one node, by the calls' runtime and purpose. A stream runs on the runtime of its calls, so a connection on
+/// another thread wakes only once for each message, and no runtime waits for another one.
+#[derive(Default)]
+pub(super) struct Multiplexers(Mutex<Vec<(runtime::Id, [Arc<Multiplexer>; 3])>>);
+
+impl Multiplexers {
+    pub(super) fn of_this_runtime(&self, purpose: Purpose) -> Arc<Multiplexer> {
+        let (mut all, runtime) = (self.0.lock(), Handle::current().id());
+        let index = all.iter().position(|(id, _)| *id == runtime).unwrap_or_else(|| {
+            all.push((runtime, Default::default()));
+            all.len() - 1
+        });
+        all[index].1[purpose as usize].clone()
+    }
+}
+
+/// The stream for the calls of one runtime and purpose to one node.
+#[derive(Default)]
+pub(crate) struct Multiplexer {
+    state: Mutex<State>,
+    single_calls: AtomicUsize,
+}
+
+#[derive(Default)]
+struct State {
+    /// The stream that takes new calls.
+    current: Option<Arc<Calls>>,
+    /// No stream is opened before this time.
+    next_attempt: Option<Instant>,
+    /// Whether the last stream has opened and not broken. The next one then takes calls while it opens, so that a burst after a
+    /// pause is not sent singly.
+    is_proven: bool,
+}
+
+/// The state of a stream's task. Dropping it ends the stream, and open calls then fail with an unknown outcome.
+struct Stream {
+    multiplexer: Arc<Multiplexer>,
+    calls: Arc<Calls>,
+}
+
+impl Multiplexer {
+    /// Sends `call` on the stream if one is open, and otherwise with the function `single`. Dropping the future cancels the call.
+    ///
+    /// The future is small, because every future around it reserves room for it. It holds neither the call nor a gRPC call's state.
+    pub(super) fn send<F, S>(
+        self: &Arc<Multiplexer>,
+        (node, purpose): (&Node, Purpose),
+        (call, timeout): (Call, Duration),
+        single: S,
+    ) -> impl Future<Output = Answered> + use<F, S>
+    where
+        S: FnOnce(Call) -> F,
+        F: Future<Output = Answered>,
+    {
+        let mut unsent = Some(call);
+        if let Some(streamed) = self.current(node, purpose).and_then(|calls| calls.add(&mut unsent, timeout))
+        {
+            return Either::Left(streamed);
+        }
+        let call = unsent.expect("a call that was not added is left in place");
+        self.single_calls.fetch_add(1, Ordering::Relaxed);
+        let counted = SingleCall(self.clone());
+        Either::Right(Box::pin(single(call)).inspect(|_| drop(counted)))
+    }
+
+    /// The stream that takes new calls. Starts to open one if there is none and enough calls are in flight.
+    fn current(self: &Arc<Multiplexer>, node: &Node, purpose: Purpose) -> Option<Arc<Calls>> {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.current.take_if(|calls| now - calls.opened_at > USED_FOR || calls.token != node.token());
+        let is_busy = self.single_calls.load(Ordering::Relaxed) + 1 >= CONCURRENT_MIN;
+        if state.current.is_some() || !is_busy || state.next_attempt.is_some_and(|at| now < at) {
+            return state.current.clone();
+        }
+        // If opening fails, as where no stream gets through, the next attempt waits this long.
+        state.next_attempt = Some(now + USED_FOR);
+        let (calls, messages) = Calls::new(now, node.token());
+        state.current = mem::take(&mut state.is_proven).then(|| calls.clone());
+        let stream = Stream { multiplexer: self.clone(), calls };
+        // A runtime that has shut down drops the stream at once, which needs the lock.
+        let current = state.current.clone();
+        drop(state);
+        tokio::spawn(stream.run(node.clone(), purpose, messages));
+        current
+    }
+}
+
+impl Stream {
+    async fn run(self, node: Node, purpose: Purpose, messages: Messages) {
+        tokio::select! {
+            biased;
+            () = self.calls.keep_sending() => {}
+            () = self.receive(node, purpose, messages) => {}
+        }
+    }
+
+    /// Opens the stream, and passes its answers on until it breaks or is idle.
+    async fn receive(&self, node: Node, purpose: Purpose, mut messages: Messages) {
+        let (state, calls) = (&self.multiplexer.state, &self.calls);
+        let mut request = Request::new(stream::poll_fn(move |context| messages.poll_recv(context)));
+        node.sign(&mut request);
+        let mut service = PermitServiceClient::new(node.channel(purpose));
+        let opened = match timeout(TRY_TIMEOUT, service.stream_permits(request)).await {
+            Ok(Ok(opened)) => opened,
+            Ok(Err(status)) => return calls.fail(&status),
+            Err(_) => return,
+        };
+        *state.lock() = State { current: Some(calls.clone()), next_attempt: None, is_proven: true };
+        let mut answers = opened.into_inner();
+        let mut ticks = interval_at(Instant::now() + IDLE_FOR, IDLE_FOR);
+        loop {
+            tokio::select! {
+                biased;
+                message = answers.message() => match message {
+                    Ok(Some(message)) => calls.deliver(message),
+                    _ => {
+                        let mut state = state.lock();
+                        (state.next_attempt, state.is_proven) = (Some(Instant::now() + IDLE_FOR), false);
+                        return;
+                    }
+                },
+                _ = ticks.tick() => {
+                    if calls.end_if_idle() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+}
+
+struct SingleCall(Arc<Multiplexer>);
+
+impl Drop for SingleCall {
+    fn drop(&mut self) {
+        self.0.single_calls.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.multiplexer.state.lock().current.take_if(|current| Arc::ptr_eq(current, &self.calls));
+        self.calls.end();
+    }
+}
