@@ -27,6 +27,12 @@ start() {
   set +m
 }
 
+# Starts a step when another one has ended, so that the number of running steps does not grow: start_after EARLIER STEP
+start_after() {
+  while kill -0 "${process_of_step[$1]}" 2>/dev/null; do sleep 1; done
+  start "$2"
+}
+
 # Waits for steps and prints their output, that of failed steps last.
 finish() {
   local step failed=()

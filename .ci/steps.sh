@@ -95,7 +95,10 @@ manual() {
 
 packages() { TOLLGATE=$binary tests/packages/run; }
 
-proxy() { TOLLGATE=$binary tests/proxy/run; }
+# The proxy's suite is the longest, so it runs in three parts.
+proxy() { TOLLGATE=$binary tests/proxy/run -k 'not test_deferred'; }
+proxy_with_sqlite() { TOLLGATE=$binary tests/proxy/run -k 'test_deferred and not postgres'; }
+proxy_with_postgres() { TOLLGATE=$binary tests/proxy/run -k 'test_deferred and postgres'; }
 
 # Runs the scenarios that every client must pass: conformance ADAPTER
 conformance() { ADAPTER=$1 cargo test --workspace --test conformance; }
