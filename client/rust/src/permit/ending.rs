@@ -76,7 +76,7 @@ pub(crate) fn inline(client: Client, request: v1::ReleasePermitRequest, held_unt
     let Ok(runtime) = Handle::try_current() else { return drop(release) };
     runtime.spawn(async move {
         end_later(&release.client, &mut release.request, release.held_until).await;
-        release.open = None;
+        drop(release.open.take());
     });
 }
 
