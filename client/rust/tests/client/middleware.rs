@@ -391,7 +391,7 @@ async fn a_body_that_nobody_reads_is_not_renewed_until_it_is_read_again() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     // The first part fills what the client reads ahead. The renewal after 20 s is the last one that follows a read closely enough.
     for _ in 0..2 {
-        chunks.send(Ok(http_body::Frame::data(bytes::Bytes::from(vec![0; 300_000])))).await.unwrap();
+        chunks.send(Ok(http_body::Frame::data(bytes::Bytes::from(vec![0; 1_200_000])))).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(70)).await;
     assert_eq!(node.script().renewals.len(), 1);
@@ -399,13 +399,13 @@ async fn a_body_that_nobody_reads_is_not_renewed_until_it_is_read_again() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(node.script().renewals.len(), 2);
 
-    chunks.send(Ok(http_body::Frame::data(bytes::Bytes::from(vec![0; 300_000])))).await.unwrap();
+    chunks.send(Ok(http_body::Frame::data(bytes::Bytes::from(vec![0; 1_200_000])))).await.unwrap();
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert!(node.script().renewals.len() <= 3);
     drop(chunks);
     assert_eq!(
         response.bytes().await.unwrap().len(),
-        600_000,
+        2_400_000,
         "the body can be read after its lease has ended"
     );
 }
