@@ -3,68 +3,96 @@
 //! A vendor usually finishes such a call, so only its response shows when the slots are free. The proxy waits for that response in
 //! the background. Without one, the slots stay taken until the lease ends.
 
-use std::{future::pending, iter::once, mem, pin::Pin};
+use std::{future::pending, mem, pin::Pin};
 
 use http::{Response, StatusCode};
 use hyper::{body::Incoming, client::conn::TrySendError};
 use tokio::{runtime::Handle, time::timeout};
-use tollgate_client::{Answer, Outcome, Permit};
+use tollgate_client::{Answer, Outcome, Release};
 
 use super::Ticket;
-use crate::body::Buffered;
+use crate::{body::Buffered, call::Call};
 
 type VendorResponse =
     Pin<Box<dyn Future<Output = Result<Response<Incoming>, TrySendError<http::Request<Buffered>>>> + Send>>;
 
 /// A request that was sent to the vendor. If this guard is dropped before [`end`](InFlight::end), the caller has hung up.
-pub struct InFlight<'t> {
-    pub ticket: &'t mut Ticket,
+pub struct InFlight<'c> {
+    call: &'c mut Call,
+    pub ticket: &'c mut Ticket,
     pub response: VendorResponse,
-    /// Whether the request can finish without its caller, because its whole body is in memory.
-    pub outlives_caller: bool,
+    has_ended: bool,
 }
 
-impl InFlight<'_> {
+impl<'c> InFlight<'c> {
+    pub fn new(call: &'c mut Call, ticket: &'c mut Ticket, response: VendorResponse) -> InFlight<'c> {
+        InFlight { call, ticket, response, has_ended: false }
+    }
+
     /// Records that the vendor has responded, or that the proxy has stopped the request.
     pub fn end(mut self) {
-        self.outlives_caller = false;
+        self.has_ended = true;
+    }
+
+    /// Stops renewing the call's permits, and releases them if the vendor responds before the lease ends.
+    fn finish_in_background(&mut self) -> Option<()> {
+        let runtime = Handle::try_current().ok()?;
+        let lease = self.ticket.permit.as_ref()?.held_for_another()?;
+        let wait = lease.min(self.call.upstream.context.settings.vendor_timeout);
+        let own = self.ticket.detach()?;
+        let groups: Vec<_> = self.ticket.earlier_groups.iter_mut().filter_map(Ticket::detach).collect();
+        let response = mem::replace(&mut self.response, Box::pin(pending()));
+        let vendor = self.ticket.vendor.clone();
+        let may_hide_errors = self.call.terms.may_hide_errors(StatusCode::OK);
+        let write = self.call.sharing.write.take();
+        runtime.spawn(async move {
+            // Caching stays suspended while the vendor works on a write.
+            let _write = write;
+            let Ok(Ok(response)) = timeout(wait, response).await else { return };
+            let (head, _) = response.into_parts();
+            let answer = Answer::of(head.status, &head.headers);
+            let release = own.release(head.status);
+            // The body is not read, so report only a response whose status is unambiguous.
+            let release = match head.status {
+                StatusCode::TOO_MANY_REQUESTS => release.outcome(Outcome::Throttled).answer(&vendor, answer),
+                status if status.is_success() && !may_hide_errors => {
+                    release.outcome(Outcome::Ok).answer(&vendor, answer)
+                }
+                _ => release,
+            };
+            release.detach();
+            groups.into_iter().for_each(|group| group.release(head.status).detach());
+        });
+        Some(())
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        if self.outlives_caller && self.ticket.is_left_to_its_lease() {
-            self.ticket.release_after(mem::replace(&mut self.response, Box::pin(pending())));
+        // A body that is not in memory may still depend on the caller's connection.
+        if !self.has_ended && self.ticket.is_left_to_its_lease() && self.call.upload.data().is_some() {
+            self.finish_in_background();
         }
     }
 }
 
+/// A permit that expires with its lease unless it is released.
+struct DetachedPermit {
+    release: Release,
+    real_cost: Option<u64>,
+}
+
+impl DetachedPermit {
+    fn release(self, status: StatusCode) -> Release {
+        self.real_cost.filter(|_| status.is_success()).into_iter().fold(self.release, Release::cost)
+    }
+}
+
 impl Ticket {
-    /// Stops renewing the call's permits, and releases them if the vendor responds before the lease ends.
-    fn release_after(&mut self, response: VendorResponse) {
-        let (Ok(runtime), Some(permit)) = (Handle::try_current(), self.permit.as_ref()) else { return };
-        let lease = permit.held_for_another().unwrap_or_default();
-        let permits =
-            once(&mut self.permit).chain(self.earlier_groups.iter_mut().map(|group| &mut group.permit));
-        let ids: Vec<_> = permits.filter_map(Option::take).map(Permit::detach).collect();
-        let client = self.instance.upstream.context.client.clone();
-        let vendor = self.vendor.clone();
-        runtime.spawn(async move {
-            let Ok(Ok(response)) = timeout(lease, response).await else { return };
-            // Other errors are not reported, because only their bodies show whether the vendor or the call is to blame.
-            let outcome = match response.status() {
-                StatusCode::TOO_MANY_REQUESTS => Outcome::Throttled,
-                status if status.is_success() => Outcome::Ok,
-                _ => Outcome::Unknown,
-            };
-            let mut answer =
-                (outcome != Outcome::Unknown).then(|| Answer::of(response.status(), response.headers()));
-            for id in ids {
-                match answer.take() {
-                    Some(answer) => client.release(id).outcome(outcome).answer(&vendor, answer).detach(),
-                    None => client.release(id).outcome(Outcome::Unknown).detach(),
-                }
-            }
-        });
+    fn detach(&mut self) -> Option<DetachedPermit> {
+        let id = self.permit.take()?.detach();
+        let release = self.instance.upstream.context.client.release(id).outcome(Outcome::Unknown);
+        let release = self.arrived_within.into_iter().fold(release, Release::arrived_within);
+        Some(DetachedPermit { release, real_cost: self.real_cost })
     }
 }
