@@ -149,6 +149,10 @@ impl LogVersion {
     /// The leader passes requests to retry dead letters to the proxies.
     pub const DEFERRED_CALLS: LogVersion = LogVersion(4);
 
+    /// A calendar window that becomes a window opened by its first call keeps all its known use, even while a raised clock skew
+    /// has reopened the previous window.
+    pub const NEW_ANCHORS_KEEP_ALL_USE: LogVersion = LogVersion(4);
+
     pub(crate) fn are_first(&self) -> bool {
         *self == LogVersion::FIRST
     }

@@ -122,6 +122,8 @@ scripts! {
     another_body_under_a_request_id_is_refused
     cost_above_what_could_ever_be_granted_is_invalid
     daily_windows_begin_at_midnight_in_their_zone
+    a_reopened_window_counted_as_its_amount_under_the_third_rules
+    a_reopened_window_keeps_its_known_use
     deleting_and_creating_resets
     denials_are_not_remembered
     dimensions_weigh_what_is_named

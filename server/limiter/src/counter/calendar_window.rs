@@ -106,6 +106,12 @@ impl CalendarWindowCounter {
         params.certainly_past(self.at(params, now).end, now)
     }
 
+    /// The usage that counts against a call that is granted now. A window whose usage is unknown counts as exactly full.
+    pub(super) fn used_or_full(&self, params: Params<'_>, now: WallTime) -> u128 {
+        let used = self.at(params, now).binding(params, now);
+        if used < UNKNOWN { used } else { u128::from(params.window.amount) }
+    }
+
     /// Returns the counter advanced to `now`, without the windows that have passed.
     fn at(self, params: Params<'_>, now: WallTime) -> Self {
         let vendor_earliest = params.vendor_earliest(now);
@@ -248,12 +254,14 @@ impl Counter for CalendarWindowCounter {
     }
 
     fn available(&self, params: Params<'_>, now: Stamp) -> i128 {
-        i128::from(params.window.amount) - self.used(params, now).cast_signed()
+        i128::from(params.window.amount) - self.used_or_full(params, now.wall).cast_signed()
     }
 
     fn used(&self, params: Params<'_>, now: Stamp) -> u128 {
-        let used = self.at(params, now.wall).binding(params, now.wall);
-        if used < UNKNOWN { used } else { u128::from(params.window.amount) }
+        let this = self.at(params, now.wall);
+        let used = this.used_or_full(params, now.wall);
+        // The next window may hold more than a full one, if the amount was lowered.
+        if this.used < UNKNOWN { used } else { used.max(this.next_used) }
     }
 
     fn fresh_in(&self, params: Params<'_>, now: Stamp) -> Nanos {

@@ -294,7 +294,8 @@ impl RateCounter {
                 KindParams::CalendarWindow(old),
                 KindParams::FirstRequestWindow(new),
             ) => {
-                let used = counter.used(old, now);
+                // Older logs need this figure. Under `LogVersion::NEW_ANCHORS_KEEP_ALL_USE`, the caller debits any use beyond it.
+                let used = counter.used_or_full(old, now.wall);
                 Self::FirstRequestWindow(FirstRequestWindowCounter::floating(used, old.tolerance, new, now))
             }
             (

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     counter::CounterParams,
     log_version::LogVersion,
-    model::{Limit, Nanos, Resource, Stamp},
+    model::{Anchor, Limit, LimitKind, Nanos, Resource, Stamp},
 };
 
 impl ResourceState {
@@ -27,7 +27,20 @@ impl ResourceState {
             true => self.defined().predecessors(&definition),
             false => self.defined().namesakes(&definition),
         };
+        let mut reanchored = Vec::new();
+        for (at, (limit, &old_at)) in definition.limits.iter().zip(&predecessors).enumerate() {
+            if rules >= LogVersion::NEW_ANCHORS_KEEP_ALL_USE
+                && let Some(old_at) = old_at
+                && opens_with_first_call(limit)
+                && !opens_with_first_call(&self.definition.limits[old_at])
+            {
+                reanchored.extend(self.past_use(old_at).map(|past| (at, past)));
+            }
+        }
         self.redefine_from(&predecessors, (definition, generation), permits, (rules, now));
+        for (at, past) in &reanchored {
+            self.count_past_use(*at, past, now);
+        }
     }
 
     /// Replaces the definition. For each new limit, `predecessors` holds the position of the old limit whose state it inherits.
@@ -146,6 +159,10 @@ impl ResourceState {
             uncounted_calls: 0,
         }
     }
+}
+
+fn opens_with_first_call(limit: &Limit) -> bool {
+    matches!(&limit.kind, LimitKind::FixedWindow(window) if window.anchor == Anchor::FirstRequest)
 }
 
 fn carry(counters: &Counters, old: CounterParams, new: CounterParams, now: Stamp) -> Counters {

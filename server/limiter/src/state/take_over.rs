@@ -88,7 +88,7 @@ impl ResourceState {
     }
 
     /// What the limit at index `at` has counted. `None` for a concurrency limit.
-    fn past_use(&self, at: usize) -> Option<PastUse> {
+    pub(super) fn past_use(&self, at: usize) -> Option<PastUse> {
         let Counters::Rate(counters) = &self.limits[at].counters else { return None };
         let (limit, dispatch_tolerance) =
             (self.definition.limits[at].clone(), self.definition.dispatch_tolerance);
@@ -96,7 +96,7 @@ impl ResourceState {
     }
 
     /// Debits the limit at index `at` until each of its counters has as much in use as that of the earlier limit.
-    fn count_past_use(&mut self, at: usize, past: &PastUse, now: Stamp) {
+    pub(super) fn count_past_use(&mut self, at: usize, past: &PastUse, now: Stamp) {
         let limit = &self.definition.limits[at];
         let Counters::Rate(counters) = &mut self.limits[at].counters else { return };
         let terms = terms_of(&self.definition, limit);
