@@ -8,15 +8,17 @@ from harness import PATIENCE_S, eventually
 from rig import ONE_SLOT
 
 
-@pytest.mark.parametrize(("method", "status"), [("POST", 200), ("GET", 200), ("GET", 500), ("POST", 429)])
-def test_the_slot_is_free_when_the_vendor_responds(rig, method, status):
+@pytest.mark.parametrize(
+    ("method", "length", "status"), [("POST", 0, 200), ("POST", 300_000, 200), ("GET", 0, 200), ("GET", 0, 500), ("POST", 0, 429)]
+)
+def test_the_slot_is_free_when_the_vendor_responds(rig, method, length, status):
     def respond_later(call):
         rig.vendor.gate.wait(PATIENCE_S)
         call.answer(status=status)
 
     rig.vendor.script = respond_later
     proxy = rig.start(ONE_SLOT + 'lease_default = "10m"', "", "--access-log")
-    caller = proxy.send("/slow", method)
+    caller = proxy.send("/slow", method, bytes(length) or None)
     assert rig.has_calls(1)
     caller.close()
     assert eventually(lambda: re.search(r"status\W+499", proxy.log.read_text())), proxy.log.read_text()

@@ -18,6 +18,15 @@ def test_after_a_server_error_only_a_small_idempotent_call_is_retried(rig):
     assert rig.vendor.paths() == ["/get", "/get", "/put", "/put", "/post", "/large", "/impatient"]
 
 
+def test_an_sdk_is_told_not_to_retry_a_call_that_has_used_all_tries(rig):
+    proxy = rig.start()
+    rig.vendor.script = lambda call: call.answer(status=500)
+    exhausted, untried = proxy.call("/get"), proxy.call("/post", "POST", b"{}")
+    assert (exhausted.status, exhausted.headers["x-should-retry"]) == (500, "false")
+    assert (untried.status, untried.headers["x-should-retry"]) == (500, None)
+    assert rig.vendor.paths() == ["/get"] * 6 + ["/post"]
+
+
 def test_a_refused_post_is_retried_and_performed_once(rig):
     proxy, performed = rig.start(), []
 

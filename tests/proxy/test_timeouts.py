@@ -52,3 +52,16 @@ def test_after_several_hang_ups_calls_are_refused_before_their_timeout_and_not_s
     rig.vendor.gate.set()
     assert (other.result().status, later.result().status) == (200, 200)
     assert rig.vendor.paths() == ["/first", "/other", "/later"]
+
+
+def test_a_waiting_write_is_not_sent_if_the_vendor_turns_out_too_slow_for_its_timeout(rig):
+    proxy = rig.start(ONE_SLOT)
+    rig.take_slot(proxy)
+    write = rig.later(proxy.call, "/write", "POST", b"{}", x_stainless_timeout="8")
+    assert eventually(lambda: write.done() or rig.cluster.command("resource", "usage", rig.resource)["waiting"] == 1)
+    # The first response takes more than half of the write's timeout, so a second one would come too late.
+    time.sleep(4.1)
+    rig.vendor.gate.set()
+    assert write.result().outcome == (429, "proxy")
+    assert proxy.call("/next", "POST", b"{}").status == 200
+    assert rig.vendor.paths() == ["/first", "/next"]

@@ -90,6 +90,11 @@ impl Spool {
         self.progress.borrow().end.clone()?.err()
     }
 
+    /// Whether the whole body is in the file.
+    pub fn is_complete(&self) -> bool {
+        matches!(self.progress.borrow().end, Some(Ok(_)))
+    }
+
     /// Returns a stream of the body from its start, which waits for data that has not arrived yet.
     pub fn read(&self) -> Body {
         self.is_wanted.notify_one();

@@ -184,6 +184,15 @@ impl Upload {
         self.data().is_some_and(|data| data.len() <= SMALL_BYTES)
     }
 
+    /// Whether the proxy has the whole body, and so can send it without the caller's connection.
+    pub fn is_complete(&self) -> bool {
+        match &self.content {
+            Content::Whole(_) => true,
+            Content::Spooled(spool) => spool.is_complete(),
+            Content::Unread(_) => false,
+        }
+    }
+
     pub fn can_be_repeated(&self) -> bool {
         !matches!(self.content, Content::Unread(_)) && self.failure().is_none()
     }

@@ -81,6 +81,13 @@ async fn from_cluster(call: &mut Call, mut demand: Option<Demand>) -> Result<Tur
         let waits_since = call.wait.first_asked;
         call.wait.first_asked.get_or_insert(now);
         match decide_in_turn(call, waits_since, demand.take()).await {
+            // An SDK repeats a call that times out, even a write that the vendor has performed.
+            Ok(Some(Turn::Granted(ticket)))
+                if call.wait.would_miss_announced_timeout(&call.terms.endpoint) =>
+            {
+                Box::pin(ticket.give_back()).await;
+                return Err(too_late(call));
+            }
             Ok(Some(turn)) => return Ok(turn),
             Ok(None) => {}
             // The resource's definition may have changed since the call arrived. If so, retry with the new definition.
@@ -231,7 +238,7 @@ fn refuse(call: &Call, mut denial: Denial, earliest: Option<Duration>, why: &str
 
 fn too_late(call: &Call) -> Refusal {
     let spacing = outlook::spacing(&call.terms.definition, "");
-    let message = "the call was not sent, because similar calls have timed out before the vendor could respond; \
+    let message = "the call was not sent, because it would probably time out before the vendor responds; \
                    raise your timeout, or retry later";
     Refusal::limited(message.to_owned(), call.instance.returns.assign("", Duration::from_secs(1), spacing))
 }

@@ -159,6 +159,14 @@ impl Wait {
         timeout.is_some_and(|timeout| self.last_dispatch(timeout) <= Instant::now())
     }
 
+    /// Whether an average response of `endpoint` would now arrive after the timeout that the caller has announced. The deadline
+    /// allows only for the response times that were known when the call arrived, and a new proxy knows none.
+    pub fn would_miss_announced_timeout(&self, endpoint: &str) -> bool {
+        self.stated.timeout.filter(|_| self.replay.is_none()).is_some_and(|timeout| {
+            self.arrived.elapsed() > wait_within(timeout, self.upstream.response_times.mean(endpoint))
+        })
+    }
+
     /// Waits until the caller would probably time out before a response arrives (see [`is_too_late`](Wait::is_too_late)). The
     /// proxy may infer the caller's timeout during this wait.
     pub async fn too_late(&self) {

@@ -69,8 +69,7 @@ impl<'c> InFlight<'c> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        // A body that is not in memory may still depend on the caller's connection.
-        if !self.has_ended && self.ticket.is_left_to_its_lease() && self.call.upload.data().is_some() {
+        if !self.has_ended && self.ticket.is_left_to_its_lease() && self.call.upload.is_complete() {
             self.finish_in_background();
         }
     }
