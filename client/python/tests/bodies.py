@@ -52,6 +52,31 @@ class Streaming:
         self.server.server_close()
 
 
+class Events(Streaming):
+    """A vendor that sends one event that both LLM SDKs can read, and `rest` when `go_on` is set."""
+
+    FIRST = b'event: completion\ndata: {"type": "message_stop"}\n\n'
+
+    def __init__(self, rest=b": more\n\n", missing=0):
+        super().__init__()
+        self.connections = []
+        vendor = self
+
+        class Handler(self.server.RequestHandlerClass):
+            protocol_version = "HTTP/1.1"
+
+            def do_GET(self):
+                vendor.connections.append(self.connection)
+                length = len(vendor.FIRST) + len(rest) + missing
+                head = f"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream; charset=utf-8\r\ncontent-length: {length}\r\n\r\n"
+                self.wfile.write(head.encode() + vendor.FIRST)
+                vendor.go_on.wait(60)
+                self.wfile.write(rest)
+                self.close_connection = missing > 0
+
+        self.server.RequestHandlerClass = Handler
+
+
 def by_http_client(vendor):
     connection = http.client.HTTPConnection("127.0.0.1", vendor.port)
     connection.request("GET", "/")

@@ -10,7 +10,7 @@ import httpx2
 import openai
 import pytest
 import requests
-from bodies import Streaming
+from bodies import Events, Streaming
 from vendor import Vendor
 
 import tollgate_client as tollgate
@@ -74,6 +74,31 @@ def test_a_stream_of_an_sdk_holds_its_slot(node, client, sdk):
     node.wait_for(lambda: not node.held)
 
 
+def test_an_abandoned_stream_frees_its_slot_when_the_vendor_ends_it(node, client, sdk):
+    node.slots = 1
+
+    def end(vendor):
+        assert node.held
+        vendor.go_on.set()
+        node.wait_for(lambda: not node.held)
+        vendor.go_on.clear()
+
+    async def run(vendor):
+        async with tollgate.AsyncClient(node.address) as async_client:
+            stream = await create(sdk, tollgate.AsyncTransport(async_client, "a"), vendor.url)(stream=True)
+            async for _ in stream:
+                break
+            await asyncio.to_thread(end, vendor)
+
+    with Events() as vendor:
+        stream = create(sdk, tollgate.Transport(client, "a"), vendor.url)(stream=True)
+        for _ in stream:
+            break
+        end(vendor)
+        asyncio.run(run(vendor))
+    assert [release["outcome"] for release in node.released] == ["OUTCOME_OK"] * 2
+
+
 def test_an_sdk_sees_a_denial_as_a_rate_limit_before_its_timeout(node, client, sdk):
     deny(node)
     with pytest.raises(sdk.RateLimitError, match="no permit") as raised:
@@ -126,6 +151,12 @@ def test_a_denied_retry_is_a_429_if_the_vendor_was_never_reached(node, client):
 def test_a_denied_retry_raises_by_default(node, client):
     with pytest.raises(tollgate.Denied):
         retry_is_denied(node, client, responding(503), respond_on_denial=False)
+
+
+def test_a_denied_retry_names_the_earlier_error_as_its_cause(node, client):
+    with pytest.raises(tollgate.Denied) as raised:
+        retry_is_denied(node, client, failing(httpx2.ReadTimeout("timed out")), respond_on_denial=False)
+    assert isinstance(raised.value.__cause__, httpx2.ReadTimeout)
 
 
 def test_the_transports_are_instances_of_the_base_classes_of_httpx(node, client):

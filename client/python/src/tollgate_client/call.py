@@ -111,7 +111,7 @@ def call(
         except Denied as denied:
             # Only an error response can be returned later: the body of any other response was closed unread.
             if rules.on_denial is None or (sent and not sent[0].error and (sent[1] or 0) < 400):
-                raise
+                raise denied from (sent[0].error if sent else denied.__cause__)
             return Done(_end(sent[0], number, False), status=sent[1], tries=number) if sent else Done(rules.on_denial(denied))
         if isinstance(granted, SharedResult):
             return Done(None, granted)

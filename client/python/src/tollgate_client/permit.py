@@ -158,8 +158,8 @@ class BasePermit:
         return reads is not None
 
     def _check_body(self) -> None:
-        # A program may resume reading a body after the client has let its lease end.
-        if not self._grant.is_unread:
+        # A program may resume reading a body after the client has let its lease end, or has read it ahead to its end.
+        if not self._grant.is_unread and self._dropped.alive:
             self.check()
 
     def _drop(self) -> None:

@@ -17,6 +17,7 @@ from typing import Any
 from tollgate_client import clock
 from tollgate_client.answer import httpx_of
 from tollgate_client.engine import thread
+from tollgate_client.read_ahead import AsyncReadAhead, ReadAhead
 from tollgate_client.reads import AiohttpReads, Reads, TrackedFile
 
 OnEnd = Callable[[], object]
@@ -36,7 +37,8 @@ def hold(response: Any, check: Callable[[], object], ended: OnEnd, ended_async: 
             # The stream references the response to set its elapsed time. Weaken that cycle, which would delay garbage collection.
             response.stream._response = _Weak(response)
         reads = Reads()
-        response.stream = _held_stream_of(library)(response.stream, reads, check, ended, ended_async)
+        stream = _read_ahead(library, response, ended, ended_async) or response.stream
+        response.stream = _held_stream_of(library)(stream, reads, check, ended, ended_async)
         return reads
     # aiohttp: a response has a connection until its body has ended.
     if callable(notify := getattr(getattr(response, "connection", None), "add_callback", None)):
@@ -55,6 +57,22 @@ def hold(response: Any, check: Callable[[], object], ended: OnEnd, ended_async: 
         # response is dropped: the stream closes the connection when it is garbage collected.
         weakref.finalize(response, _drop_requests, raw).atexit = False
     return reads
+
+
+def _read_ahead(library: Any, response: Any, ended: OnEnd, ended_async: OnAsyncEnd) -> ReadAhead | AsyncReadAhead | None:
+    if response.is_stream_consumed or not response.headers.get("content-type", "").lower().startswith("text/event-stream"):
+        return None
+    # With two permits, a second reader could shut the connection down after the first has returned it to the pool.
+    if response.extensions.get("tollgate_read_ahead"):
+        return None
+    response.extensions["tollgate_read_ahead"] = True
+    closed = library.ReadError("the response was closed")
+    if not isinstance(response.stream, library.SyncByteStream):
+        return AsyncReadAhead(response.stream, ended_async, closed) if thread.has_loop() else None
+    # Only shutting down the socket interrupts a blocking read, and over HTTP/2 other calls use that socket too.
+    network = response.extensions.get("network_stream") if response.http_version == "HTTP/1.1" else None
+    connection = network and network.get_extra_info("socket")
+    return ReadAhead(response.stream, connection, ended, closed) if connection else None
 
 
 def _drop_requests(raw: Any) -> None:
@@ -106,7 +124,7 @@ class HeldStream:
     def __init__(self, stream: Any, reads: Reads, check: Callable[[], object], ended: OnEnd, ended_async: OnAsyncEnd) -> None:
         self._stream, self._reads, self._check = stream, reads, check
         self._ended, self._ended_async = ended, ended_async
-        loop = asyncio.get_running_loop() if thread.has_loop() else None
+        loop = asyncio.get_running_loop() if thread.has_loop() and hasattr(stream, "aclose") else None
         self._dropped = weakref.finalize(self, _drop, stream, reads, loop, ended)
         self._dropped.atexit = False
 
