@@ -158,10 +158,15 @@ simulate *ARGS:
 seeded-bugs *ARGS:
     cargo run --profile test --config tests/sim/optimised.toml --package tollgate-sim --bin seeded_bugs -- {{ ARGS }}
 
+# Runs the property tests with more cases, from a fresh seed or the one you give
+properties SEED=`date +%s`:
+    PROPTEST_RNG_SEED={{ SEED }} PROPTEST_CASES=2000 PROPTEST_MAX_GLOBAL_REJECTS=100000 \
+        cargo test --workspace --lib --test counters --test restore --test garbage --test history \
+        --test bodies --test reading --test routes
+
 # Runs the checks that are too slow for every change: use it before a release and after changes to the core
 nightly:
-    PROPTEST_CASES=2000 cargo test --package tollgate-limiter --package tollgate-queue --package tollgate-replica \
-        --package tollgate-server --lib
+    just properties
     just simulate --seeds 30000 --keep-going
     just seeded-bugs --afresh --seeds 10000
     just torture 30

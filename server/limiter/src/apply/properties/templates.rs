@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{
     BIRTH, applied,
@@ -66,7 +66,7 @@ fn decision(answer: &CommandResult) -> Option<Result<(PermitId, &Label), Option<
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn an_instance_decides_like_a_defined_resource_although_it_is_removed_when_idle(log in log(permit_command(), 40)) {
