@@ -12,7 +12,7 @@
 use super::Limiter;
 use crate::{
     log_version::LogVersion,
-    model::{Anchor, CallOutcome, ClusterTime, LimitKind, Nanos, PermitId, Release, Stamp},
+    model::{CallOutcome, ClusterTime, Nanos, PermitId, Release, Stamp},
     state::{Counters, Permit, ResourceState, terms_of},
 };
 
@@ -75,17 +75,13 @@ pub(super) fn note_release(
 pub(super) fn note_reported(state: &mut ResourceState, permit: &Permit) {
     for debited in &permit.debits {
         if let Some(at) = state.position(debited.limit)
-            && opens_with_a_request(&state.definition.limits[at].kind)
+            && state.definition.limits[at].kind.opens_with_first_request()
             && let Counters::Rate(counters) = &mut state.limits[at].counters
             && let Some(counter) = counters.get_mut(&debited.scope_value)
         {
             counter.note_report(&debited.debit);
         }
     }
-}
-
-fn opens_with_a_request(kind: &LimitKind) -> bool {
-    matches!(kind, LimitKind::FixedWindow(window) if window.anchor == Anchor::FirstRequest)
 }
 
 /// Records that the vendor has served the permit's call. For limits whose window opens with the first request, this proves that
@@ -102,7 +98,7 @@ pub(super) fn note_served(
         let Some(at) = state.position(debited.limit) else { continue };
         let ResourceState { definition, limits, .. } = &mut *state;
         let limit = &definition.limits[at];
-        if opens_with_a_request(&limit.kind)
+        if limit.kind.opens_with_first_request()
             && let Counters::Rate(counters) = &mut limits[at].counters
             && let Some(counter) = counters.get_mut(&debited.scope_value)
         {

@@ -156,6 +156,11 @@ pub enum LimitKind {
 }
 
 impl LimitKind {
+    /// Whether this is a fixed window that opens with its first request.
+    pub(crate) fn opens_with_first_request(&self) -> bool {
+        matches!(self, LimitKind::FixedWindow(window) if window.anchor == Anchor::FirstRequest)
+    }
+
     /// The defined size of the limit: its capacity, its amount per period or window, or its number of slots.
     pub fn amount(&self) -> u64 {
         match self {

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     counter::CounterParams,
     log_version::LogVersion,
-    model::{Anchor, Limit, LimitKind, Nanos, Resource, Stamp},
+    model::{Limit, Nanos, Resource, Stamp},
 };
 
 impl ResourceState {
@@ -31,8 +31,8 @@ impl ResourceState {
         for (at, (limit, &old_at)) in definition.limits.iter().zip(&predecessors).enumerate() {
             if rules >= LogVersion::NEW_ANCHORS_KEEP_ALL_USE
                 && let Some(old_at) = old_at
-                && opens_with_first_call(limit)
-                && !opens_with_first_call(&self.definition.limits[old_at])
+                && limit.kind.opens_with_first_request()
+                && !self.definition.limits[old_at].kind.opens_with_first_request()
             {
                 reanchored.extend(self.past_use(old_at).map(|past| (at, past)));
             }
@@ -159,10 +159,6 @@ impl ResourceState {
             uncounted_calls: 0,
         }
     }
-}
-
-fn opens_with_first_call(limit: &Limit) -> bool {
-    matches!(&limit.kind, LimitKind::FixedWindow(window) if window.anchor == Anchor::FirstRequest)
 }
 
 fn carry(counters: &Counters, old: CounterParams, new: CounterParams, now: Stamp) -> Counters {

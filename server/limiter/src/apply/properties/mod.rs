@@ -230,6 +230,12 @@ proptest! {
                 if let Command::Report(report) = command && let Some(permit) = report.permit {
                     let failures = [CallOutcome::Throttled, CallOutcome::ServerError, CallOutcome::Timeout];
                     permits.note_report(permit, failures.contains(&report.outcome));
+                    // Amounts that the vendor states settle the debits of this permit, and of no other.
+                    if !report.answer.amounts.is_empty()
+                        && let (Some(debits), Some(settled)) = (permits.debits_mut(permit), after.permits.get(permit))
+                    {
+                        debits.clone_from(&settled.debits);
+                    }
                 }
                 prop_assert!(permits == after.permits && idle.request_ids == after.request_ids);
                 for name in ["acme", "zeta"].map(|name| ResourceName::new(name).unwrap()) {
@@ -238,11 +244,22 @@ proptest! {
                         stored.vendor.tightened.iter().any(|limit| limit.amount < limit.defined)
                     };
                     // The vendor's figures are meant to change ours.
-                    let has_figures = matches!(command, Command::Report(report) if report.resource == name && !report.answer.limits.is_empty());
+                    let has_figures = matches!(command, Command::Report(report) if report.resource == name
+                        && !(report.answer.limits.is_empty() && report.answer.amounts.is_empty()));
                     if has_figures || before.resource(stamp, &name).is_some_and(is_tightened) {
                         continue;
                     }
-                    prop_assert_eq!(figures(&idle, stamp, &name), figures(after, stamp, &name));
+                    let (mut expected, mut found) = (figures(&idle, stamp, &name), figures(after, stamp, &name));
+                    // The outcome of a call shows when the vendor's window has opened, and so moves its end.
+                    if matches!(command, Command::Report(report) if report.resource == name && report.permit.is_some()) {
+                        for limit in before.resource(stamp, &name).iter().flat_map(|stored| &stored.resource.limits) {
+                            if limit.kind.opens_with_first_request() {
+                                expected.retain(|(counted, _), _| *counted != limit.name);
+                                found.retain(|(counted, _), _| *counted != limit.name);
+                            }
+                        }
+                    }
+                    prop_assert_eq!(expected, found);
                 }
                 if !matches!(command, Command::SetKeyState(_)) {
                     renewals_and_replays_are_the_same(&idle, after, stamp, &repeatable)?;
