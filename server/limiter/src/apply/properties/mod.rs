@@ -244,16 +244,16 @@ proptest! {
                         stored.vendor.tightened.iter().any(|limit| limit.amount < limit.defined)
                     };
                     // The vendor's figures are meant to change ours.
-                    let has_figures = matches!(command, Command::Report(report) if report.resource == name
-                        && !(report.answer.limits.is_empty() && report.answer.amounts.is_empty()));
+                    let has_figures = matches!(command, Command::Report(report) if report.resource == name && !report.answer.limits.is_empty());
                     if has_figures || before.resource(stamp, &name).is_some_and(is_tightened) {
                         continue;
                     }
                     let (mut expected, mut found) = (figures(&idle, stamp, &name), figures(after, stamp, &name));
-                    // The outcome of a call shows when the vendor's window has opened, and so moves its end.
-                    if matches!(command, Command::Report(report) if report.resource == name && report.permit.is_some()) {
+                    // A report on a permit settles the stated dimensions, and shows when the vendor's window has opened.
+                    if let Command::Report(report) = command && report.resource == name && report.permit.is_some() {
                         for limit in before.resource(stamp, &name).iter().flat_map(|stored| &stored.resource.limits) {
-                            if limit.kind.opens_with_first_request() {
+                            let is_stated = limit.dimension.as_ref().is_some_and(|name| report.answer.amounts.contains_key(name));
+                            if is_stated || limit.kind.opens_with_first_request() {
                                 expected.retain(|(counted, _), _| *counted != limit.name);
                                 found.retain(|(counted, _), _| *counted != limit.name);
                             }
