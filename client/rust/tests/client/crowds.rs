@@ -73,7 +73,7 @@ async fn answers_that_cross_cancellations_end_no_connection() {
     let node = Node::start().await;
     let client = node.client();
     let patient = crowd(&node, &client, "patient", 1).await;
-    // Together, the rounds exceed h2's allowance for small frames that nobody reads. Each round is short, because on a busy machine
+    // Together, the rounds exceed h2's allowance for small unread frames. Each round is short, because on a busy machine
     // a keep-alive ping times out behind thousands of requests.
     for _ in 0..128 {
         let hasty = crowd(&node, &client, "hasty", 250).await;
