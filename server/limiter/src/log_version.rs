@@ -20,7 +20,7 @@ impl LogVersion {
     pub const FIRST: LogVersion = LogVersion(1);
 
     /// The highest log version that this build supports.
-    pub const LATEST: LogVersion = LogVersion(4);
+    pub const LATEST: LogVersion = LogVersion(5);
 
     /// The addresses of a member can be changed.
     pub const MEMBERS_MOVE: LogVersion = LogVersion(2);
