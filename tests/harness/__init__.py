@@ -7,14 +7,17 @@ from .cluster import Cluster, Node
 from .ports import accepts, free_address, free_port
 from .postgres import Postgres, postgres_programs
 from .program import running, spawn, tollgate
+from .released import RELEASED, clock_set_back, unpack_released
 from .waiting import PATIENCE_S, eventually, get
 
 __all__ = [
     "PATIENCE_S",
+    "RELEASED",
     "Cluster",
     "Node",
     "Postgres",
     "accepts",
+    "clock_set_back",
     "eventually",
     "free_address",
     "free_port",
@@ -23,4 +26,5 @@ __all__ = [
     "running",
     "spawn",
     "tollgate",
+    "unpack_released",
 ]

@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,8 @@ class Postgres(ExitStack):
         self.programs, self.settings, self.port = programs, settings, free_port()
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.process: subprocess.Popen[bytes] | None = None
+        self.environment: Mapping[str, str] = {}
+        """Variables that the next start adds to the environment of the tests."""
         self._numbers = itertools.count(1)
         # PostgreSQL refuses to run as root.
         self._options: dict[str, Any] = {"cwd": self.directory, **({"user": "nobody"} if os.geteuid() == 0 else {})}
@@ -51,7 +54,7 @@ class Postgres(ExitStack):
         command = [str(self.programs / "postgres"), "-D", "data", "-p", str(self.port), "-k", str(self.directory)]
         command += [f"--{setting}" for setting in self.settings]
         with (self.directory / "log").open("ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, **self._options)
+            self.process = subprocess.Popen(command, env={**os.environ, **self.environment}, stdout=log, stderr=log, **self._options)
         ready = [str(self.programs / "pg_isready"), "--quiet", f"--dbname={self.url()}"]
         assert eventually(lambda: subprocess.run(ready).returncode == 0), (self.directory / "log").read_text()
 

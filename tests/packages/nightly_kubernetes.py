@@ -14,7 +14,8 @@ from release import ROOT
 from chart import CHART, EVERYTHING, NAMESPACE, SQLITE, Json, helm, with_store
 from processes import answers_200, run, running, wait_until
 
-RELEASE_0_3_0 = "ed3f3ec"
+# The commits of the releases that have a chart.
+RELEASES = ["ed3f3ec", "0377877"]
 PORT = 23443
 ETCD = "http://127.0.0.1:23379"
 # The server lacks the Prometheus Operator's kinds. test_chart.py checks those objects.
@@ -74,9 +75,10 @@ def test_the_store_can_change_and_keeps_its_claim() -> None:
     succeeds(helm("install", "acme", values=with_store(SQLITE)))
 
 
-def test_upgrade_from_the_released_chart(scratch: Path) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_upgrade_from_a_released_chart(scratch: Path, release: str) -> None:
     chart = CHART.relative_to(ROOT)
-    run("git", "archive", "--output", scratch / "released.tar", RELEASE_0_3_0, chart, cwd=ROOT)
+    run("git", "archive", "--output", scratch / "released.tar", release, chart, cwd=ROOT)
     run("tar", "--extract", "--file=released.tar", cwd=scratch)
     run("helm", "install", "acme", scratch / chart, f"--namespace={NAMESPACE}", "--create-namespace")
     refuses_another_cluster_name("acme")

@@ -21,11 +21,10 @@ from typing import Any
 from google.protobuf.descriptor_pb2 import DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet
 
 from cluster import Cluster
-from harness import PATIENCE_S, free_address
+from harness import PATIENCE_S, RELEASED, free_address
 from routes import routes
 
 PROJECT = pathlib.Path(__file__).parent.parent.parent
-RELEASED = PROJECT / "tests" / "released"
 FILES = RELEASED / "0.1.0" / "files"
 
 # Carried out in this order, so that each answer has something to tell. {permit} is the one that was granted last. One more export is

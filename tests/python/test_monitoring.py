@@ -10,10 +10,9 @@ from tollgate.v1 import permit_pb2, resource_pb2
 
 from cluster import Cluster, until_answered
 from conftest import daily, seconds, slots
-from harness import free_address
+from harness import RELEASED, free_address
 from prometheus import ALERTS, DEPLOY, IS_MISSING, JOB, REASON, Prometheus, promtool, scrape, series
 from proxied import Proxy, vendor
-from surface import RELEASED
 
 pytestmark = pytest.mark.skipif(IS_MISSING, reason=REASON)
 
@@ -130,8 +129,8 @@ def test_alerts_fire_for_what_a_cluster_said(cluster, fleet, alerts, tmp_path):
         ("TollgateBatchRecordsFail", "vendor/strict", "warning"),
     }
     selected = 'ALERTS{alertstate="firing",severity=~"warning|critical|page"}'
-    if alerts == ALERTS:
-        # One cause raises one alert, of whatever severity.
+    if alerts.parts[-3] != "0.2.0":
+        # Since 0.3.0, one cause raises one alert, of whatever severity.
         expected -= {(name, resource, "warning") for name, resource, severity in expected if severity == "critical"}
         selected += ' or ALERTS{alertstate="firing",alertname=~"Tollgate(Vendor|Circuit).*"}'
     samples = [

@@ -13,8 +13,7 @@ import pytest
 
 from conftest import slots
 from go_api import go_api
-from harness import PATIENCE_S
-from surface import RELEASED
+from harness import PATIENCE_S, RELEASED
 from test_programs import ROOT, build
 
 WHEELS = sorted(RELEASED.glob("*/*.whl"))

@@ -3,13 +3,10 @@
 Its backup can be restored.
 """
 
-import datetime
 import json
 import shutil
 import socket
-import subprocess
 import sys
-import tarfile
 import time
 
 import grpc
@@ -19,8 +16,8 @@ from tollgate.v1 import permit_pb2, resource_pb2, token_pb2, token_pb2_grpc
 
 from cluster import Cluster
 from conftest import seconds
-from harness import PATIENCE_S
-from surface import RELEASED, output, tollgate
+from harness import PATIENCE_S, RELEASED, clock_set_back, unpack_released
+from surface import output, tollgate
 
 ARCHIVES = sorted(RELEASED.glob("*/data.tar.xz"))
 # These versions had no backups.
@@ -35,19 +32,9 @@ PASSING = {"left", "toldAgo", "openFor", "fullIn", "heldFor", "leaseLeft", "sett
 
 def set_clocks_back(cluster, expected):
     """Lets the nodes start two seconds after the stored cluster was killed."""
-    killed = datetime.datetime.fromisoformat(expected["wall"])
-    ahead = killed - datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=2)
-    clock = {"LD_PRELOAD": str(wall_clock(cluster.directory)), "WALL_CLOCK_AHEAD": str(round(ahead.total_seconds()))}
+    clock = clock_set_back(expected["wall"], cluster.directory)
     for node in cluster.nodes:
         node.environment = clock
-
-
-def wall_clock(directory):
-    """The library that lets nodes see the time at which their data was written: leases and windows are still in force."""
-    library = directory / "wall_clock.so"
-    if not library.exists():
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, RELEASED / "wall_clock.c"], check=True)
-    return library
 
 
 def until_free(ports):
@@ -94,9 +81,7 @@ def unpack(path, directory):
     """Unpacks stored data, and returns what must be found in it."""
     if sys.platform != "linux" or not shutil.which("cc"):
         pytest.skip("stored data is not opened: to set its clock back takes Linux and a C compiler")
-    with tarfile.open(path) as archive:
-        archive.extractall(directory, filter="data")
-    return json.loads((directory / "expected.json").read_text())
+    return unpack_released(path, directory)
 
 
 def differences(was, now, path):
@@ -180,7 +165,8 @@ def test_permits_of_before_can_be_released_once(stored):
 def test_a_restore_reports_what_the_backup_held(restored):
     _, expected, report = restored
     tokens = len(expected["tokens"])
-    backup = {"cluster": "fixture", "resources": len(expected["resources"]), "tokens": tokens}
+    instances = sum(int(resource.get("instances", 0)) for resource in expected["resources"].values())
+    backup = {"cluster": "fixture", "resources": len(expected["resources"]) + instances, "tokens": tokens}
     was = {"backup": backup, "paused": True, "tokens_added": tokens, "tokens_skipped": 0}
     assert not list(differences(was, report, "restore"))
     assert {"use_aged_by_seconds", "use_unknown_until"} <= report.keys()

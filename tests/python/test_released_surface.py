@@ -8,16 +8,18 @@ import threading
 import time
 import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl
 
 import pytest
 import tomllib
 from tollgate.v1 import resource_pb2
 
 from cluster import Cluster
-from harness import PATIENCE_S, free_address
-from surface import FILES, PROJECT, RELEASED, is_ready, output, released, running_proxy, surface, tollgate
+from harness import PATIENCE_S, RELEASED, free_address
+from surface import FILES, PROJECT, is_ready, output, released, running_proxy, surface, tollgate
 
 FILES_0_3 = RELEASED / "0.3.0" / "files"
+FILES_0_4 = RELEASED / "0.4.0" / "files"
 PRESET = FILES_0_3 / "preset.toml"
 # tests/packages/run installs it in target/.
 HELM = shutil.which("helm") or shutil.which(PROJECT / "target/tools/bin/helm")
@@ -75,7 +77,15 @@ class Echo(BaseHTTPRequestHandler):
     """A vendor that responds with the path and the credential of the request."""
 
     def do_GET(self):
-        body = json.dumps({"path": self.path, "authorization": self.headers["authorization"]}).encode()
+        self.respond({"path": self.path, "authorization": self.headers["authorization"]})
+
+    def do_POST(self):
+        """Issues an access token that is the request's refresh token."""
+        form = dict(parse_qsl(self.rfile.read(int(self.headers["content-length"])).decode()))
+        self.respond({"access_token": form["refresh_token"]})
+
+    def respond(self, document):
+        body = json.dumps(document).encode()
         self.send_response(200)
         self.send_header("content-type", "application/json")
         self.send_header("content-length", str(len(body)))
@@ -116,6 +126,23 @@ def test_a_proxy_follows_the_configuration_of_0_3(defined, origin, tmp_path):
     assert [each.consumer for each in usage(defined, "hubspot/acme").consumers] == ["enrichment"]
 
 
+def test_a_proxy_follows_the_configuration_of_0_4(defined, origin, tmp_path, monkeypatch):
+    config = (FILES_0_4 / "vendors.toml").read_text().replace("http://127.0.0.1:8080", origin)
+    assert all(upstream["origin"].startswith(origin) for upstream in tomllib.loads(config)["upstream"])
+    (tmp_path / "vendors.toml").write_text(config)
+    for secret in ("salesforce-client.secret", "salesforce-refresh.token"):
+        (tmp_path / secret).write_text(f"secret-of-{secret}")
+    monkeypatch.setenv("EXAMPLE_API_KEY", "key")
+    output("resource", "apply", "--file", tmp_path / "vendors.toml", cluster=defined)
+    with running_proxy(defined, "--config", "vendors.toml", "--state-dir", "state", directory=tmp_path) as (address, _):
+        assert get(address, "/example/people") == ("vendor", {"path": "/v2/people?api_key=key", "authorization": None})
+        for key, credential in ("project-1", "Token key"), ("project-2", "Basic a2V5Og=="):
+            assert get(address, "/openai/acme/v1/models", {"tollgate-key": key})[1]["authorization"] == credential
+        _, seen = get(address, "/services/data", {"host": "salesforce.proxy.internal"})
+        assert seen == {"path": "/services/data", "authorization": "Bearer secret-of-salesforce-refresh.token"}
+    assert len(usage(defined, "example").limits) == 2
+
+
 def test_a_proxy_follows_the_routes_of_the_preset_of_0_3(defined, origin, tmp_path):
     arguments = [f"acme/main={origin}", "--allow-private", "--preset-file", str(PRESET)]
     with running_proxy(defined, *arguments, directory=tmp_path) as (address, _):
@@ -124,9 +151,10 @@ def test_a_proxy_follows_the_routes_of_the_preset_of_0_3(defined, origin, tmp_pa
     assert minute.counters[0].used == 2, "the route sets this cost"
 
 
-def test_the_preset_of_0_3_reads_a_refusal_as_it_did():
-    assert output("preset", "check", PRESET)["vendor"] == "acme"
-    read = output("preset", "read", "acme", "--preset-file", PRESET, "--file", FILES_0_3 / "answer.txt")
+@pytest.mark.parametrize("preset", [PRESET, FILES_0_4 / "preset.toml"], ids=lambda file: file.parts[-3])
+def test_a_released_preset_reads_a_refusal_as_it_did(preset):
+    assert output("preset", "check", preset)["vendor"] == "acme"
+    read = output("preset", "read", "acme", "--preset-file", preset, "--file", FILES_0_3 / "answer.txt")
     was = {"limited": True, "code": "QUOTA_EXCEEDED", "exhausted": ["minute"], "concerns": [], "retry_after_seconds": 5}
     assert {key: read.get(key) for key in was} == was
     assert [(limit["name"], limit["remaining"]) for limit in read["limits"]] == [("minute", 7)]

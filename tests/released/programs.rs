@@ -7,6 +7,7 @@
 //! | `files/` | configuration of nodes and proxies, resources, a backup of definitions, presets, vendors' responses, Helm values (tested if `helm` is installed) | the same |
 //! | `files/alerts.yml` | alerts for Prometheus | `tests/python/test_monitoring.py` |
 //! | `data.tar.xz` | the data of three killed nodes, with one of everything, and what must be found in it; since 0.3.0 also their backup (format 1) | `tests/python/test_released_data.py` |
+//! | `store.tar.xz` | since 0.4.0: deferred calls in each state, in SQLite and PostgreSQL (store schema 1), and an OAuth state directory (format 1) | `tests/proxy/test_released_store.py` |
 //! | `*.whl`, `*.tgz` | the Python and TypeScript clients: they work with today's nodes, and today's clients offer all that they do | `tests/python/test_released_clients.py` |
 //! | `go.txt` | what the Go client exports | the same |
 //! | `examples/*.py`, `*.mjs`, `*.mts` | programs whose types are checked; `worker` also runs, with the released client and with today's | the same, and `mypy` in `.ci/run` |
@@ -21,17 +22,18 @@
 //!
 //! **A line that is gone is a breaking change.** If the line was wrong in the release, delete it here and say why in the commit.
 //!
-//! The released servers are not here: build them from the commits 7f00f9a (0.1.0, rules 1), 6b63400 (0.2.0, rules 2) and ed3f3ec
-//! (0.3.0, rules 3). This command upgrades a cluster of one of them under load, and downgrades it again:
+//! The released servers are not here: build them from the commits in `commits.txt`. This command upgrades a cluster of the last
+//! release under load, and downgrades it again:
 //!
 //! ```sh
-//! TOLLGATE_RELEASED=/path/to/0.3.0/tollgate cargo test --workspace --test torture upgraded -- --nocapture
+//! tests/released/upgrade
 //! ```
 //!
 //! New lines need no entry until the next release. Then run this in its checkout:
 //!
 //! ```sh
 //! mkdir tests/released/VERSION
+//! echo "VERSION $(git rev-parse --short=7 HEAD)" >> tests/released/commits.txt
 //! export PYTHONPATH=target/python-stubs:tests TOLLGATE=target/debug/tollgate
 //! target/python/bin/python tests/python/surface.py > tests/released/VERSION/surface.txt
 //! target/python/bin/python tests/python/go_api.py | grep -vxFf <(cat tests/released/*/go.txt) > go.txt
@@ -54,6 +56,8 @@ mod everything_0_1;
 mod everything_0_2;
 #[path = "0.3.0/examples/everything.rs"]
 mod everything_0_3;
+#[path = "0.4.0/examples/everything.rs"]
+mod everything_0_4;
 #[path = "0.1.0/examples/import.rs"]
 mod import_0_1;
 #[path = "0.1.0/examples/lease.rs"]

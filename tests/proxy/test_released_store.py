@@ -1,0 +1,92 @@
+"""The deferred calls and the OAuth grant that a released proxy stored open whole, in SQLite and PostgreSQL."""
+
+import json
+import shutil
+import sys
+from urllib.parse import parse_qsl
+
+import pytest
+
+from deferring import Deferring
+from harness import RELEASED, Postgres, clock_set_back, eventually, free_address, get, postgres_programs, spawn, unpack_released
+from rig import RunningProxy
+
+ARCHIVES = sorted(RELEASED.glob("*/store.tar.xz"))
+STORED_ORIGIN = "http://127.0.0.1:9650"
+# The proxy derives these fields when it lists a call.
+DERIVED = ("expected_at", "expected_in_seconds", "pause")
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux" or not shutil.which("cc"), reason="Linux or a C compiler is missing")
+
+
+class RotatingVendor:
+    """Accepts only the newest refresh token, which is in the state directory, and the access token that it issues for it."""
+
+    def __init__(self, refresh_token):
+        self.refresh_token, self.refreshes, self.performed = refresh_token, [], []
+
+    def __call__(self, call):
+        if call.path == "/token":
+            self.refreshes.append(dict(parse_qsl(call.body.decode()))["refresh_token"])
+            if self.refreshes != [self.refresh_token]:
+                return call.answer(b'{"error": "invalid_grant"}', 400)
+            return call.answer(b'{"access_token": "new-access", "refresh_token": "new-refresh", "expires_in": 1800}')
+        if call.headers["authorization"] != "Bearer new-access":
+            return call.answer(status=401)
+        self.performed.append((call.path, call.body.decode()))
+        return call.answer(status=201)
+
+
+def restore_postgres(rig, wall):
+    """Loads the dump into a server with the release's time, because the store follows its database's clock."""
+    if not postgres_programs():
+        pytest.skip("PostgreSQL is not installed")
+    server = Postgres("fsync=off")
+    server.environment = clock_set_back(wall, server.directory)
+    rig.enter_context(server)
+    dump = shutil.copy(rig.directory / "postgres.sql", server.directory)
+    server.run("psql", server.url(), "--set=ON_ERROR_STOP=1", "--command=CREATE ROLE postgres", f"--file={dump}")
+    return server.url()
+
+
+def start_proxy(rig, store, wall):
+    """Starts a proxy in the unpacked directory, with the release's own file, key and state directory."""
+    file, log, address, http = rig.directory / "vendors.toml", rig.directory / "proxy.log", free_address(), free_address()
+    file.write_text(file.read_text().replace(STORED_ORIGIN, rig.vendor.origin))
+    rig.cluster.command("resource", "apply", "--file", file)
+    flags = [f"--config={file}", f"--nodes={rig.cluster.nodes}", f"--listen={address}", f"--listen-http={http}"]
+    flags += [f"--store={store}", "--store-key-file=store.key", "--state-dir=state", "--cache-dir=cache"]
+    process = rig.enter_context(spawn(log, "proxy", *flags, environment=clock_set_back(wall, rig.directory), cwd=rig.directory))
+    rig.callback(process.kill)
+    eventually(lambda: process.poll() is not None or get(f"http://{http}/readyz") is not None)
+    assert process.poll() is None, log.read_text()
+    return RunningProxy(address, http, "/crm/acme", process, log)
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.parent.name)
+def test_calls_keys_and_the_grant_of_a_release_are_kept_and_waiting_calls_are_sent(rig, archive, database):
+    calls = Deferring(rig, "sqlite/calls.db")
+    expected = unpack_released(archive, rig.directory)
+    stored = expected[database]
+    assert {call["state"] for call in stored} == {"succeeded", "failed", "unknown", "cancelled", "waiting"}
+    vendor = rig.vendor.script = RotatingVendor(expected["refresh_token"])
+    store = restore_postgres(rig, expected["wall"]) if database == "postgres" else calls.store
+    calls.proxy = start_proxy(rig, store, expected["wall"])
+
+    exported = {call["id"]: call for call in map(json.loads, calls.run("export").stdout.splitlines())}
+    assert exported.keys() == {call["id"] for call in stored}
+    for call in stored:
+        lasting = call.keys() - DERIVED
+        assert {field: exported[call["id"]].get(field) for field in lasting} == {field: call[field] for field in lasting}
+
+    first = stored[0]
+    again = calls.submit(first["path"], body=first["request"]["body"].encode(), tollgate_idempotency_key=first["idempotency_key"])
+    assert json.loads(again.body)["id"] == first["id"]
+
+    # An unpacked store is a copy, so it starts paused.
+    waiting = [call for call in stored if call["state"] == "waiting"]
+    assert calls.command("resume") == {"calls": len(waiting)}
+    assert set(calls.ends(*(call["id"] for call in waiting))) == {"succeeded"}
+    assert sorted(vendor.performed) == sorted((call["path"], call["request"]["body"]) for call in waiting)
+    assert vendor.refreshes == [expected["refresh_token"]]
