@@ -2,13 +2,13 @@
 //!
 //! A host that has too much to do takes a virtual machine away for a second, or half of the time, a disk may take as long for a sync, and other programs
 //! may take the processors. What a fleet gets done meanwhile says nothing about Tollgate. So a share, a ratio or a quantile is judged on a machine that works: what
-//! falls short while it stood still is measured again, and what never could be measured is said, on the standard error of the
-//! test. What must hold on every machine (no call too many, no slot lost) is no matter of this module.
+//! falls short while it stood still is measured again, and a test that could never be judged fails in CI, and is reported as
+//! skipped elsewhere. What must hold on every machine (no call too many, no slot lost) is no matter of this module.
 
 mod ticks;
 
 use std::{
-    fmt,
+    env, fmt,
     io::{Write, stderr},
     sync::{
         Arc,
@@ -40,21 +40,44 @@ const SHARE: f64 = 0.05;
 /// The part of the processors that other programs may use. The kernel's threads, which write for the nodes, are among them.
 const FOREIGN: f64 = 0.15;
 
-/// Lets a trial run that may fall short, as it says, for want of a machine; once more while the machine stood still.
-/// Returns whether it could be judged, and then it was good.
+/// Runs a trial that measures a share of a rate, and repeats it if it falls short while the machine stalls.
+///
+/// If the machine stalls in every try, the trial is reported as skipped. That is a failure with `CI=true` and in long runs, which
+/// have the machine to themselves.
 ///
 /// # Panics
-/// If it fell short on a machine that worked.
+/// If the trial falls short on a working machine, or if it must be judged and cannot be.
+pub async fn judged(trial: impl AsyncFn() -> Result<(), String>) {
+    let is_ci = env::var("CI").is_ok_and(|value| value == "true");
+    conclude(judged_while_working(trial).await, is_ci || is_long());
+}
+
+/// Whether the tests run in their long form, on a quiet machine.
+pub fn is_long() -> bool {
+    env::var_os("TOLLGATE_E2E_LONG").is_some()
+}
+
+/// Returns whether the trial met its bounds in one of its tries.
+///
+/// # Panics
+/// If the trial falls short on a working machine.
 pub async fn judged_while_working(trial: impl AsyncFn() -> Result<(), String>) -> bool {
     for _ in 0..TRIES {
         let watch = Watch::begin();
         let verdict = trial().await;
         let stalls = watch.end();
         let Some(excuse) = stalls.excuse(verdict) else { return true };
-        // Not by a macro, whose output a test that passes would hide.
+        // The output of `eprintln!` would be hidden if the test passes.
         let _ = writeln!(stderr(), "{excuse}");
     }
     false
+}
+
+fn conclude(is_judged: bool, must_judge: bool) {
+    if !is_judged {
+        assert!(!must_judge, "every try fell short while the machine stalled or was busy");
+        let _ = writeln!(stderr(), "\nSKIPPED a bound on a share: the machine stalled in every try");
+    }
 }
 
 /// What falls short, in words.
@@ -204,6 +227,12 @@ mod tests {
     #[should_panic(expected = "3 % used, on a machine that worked")]
     fn what_falls_short_while_the_machine_works_is_not_excused() {
         stalls(&[9]).excuse(Err("3 % used".to_owned()));
+    }
+
+    #[test]
+    #[should_panic(expected = "every try fell short")]
+    fn a_trial_that_must_be_judged_fails_after_only_stalled_tries() {
+        conclude(false, true);
     }
 
     #[test]

@@ -2,20 +2,13 @@
 //! them, and no promise broken. What was struck, skipped or not reached is written beside the other output of the tests
 //! (`target/tmp/torture.md`).
 
-use std::{
-    env, fs,
-    io::{Write, stderr},
-    time::Duration,
-};
+use std::{env, fs, time::Duration};
 
 use tollgate_e2e::torture::{
     binary,
     fault::{Fault, upgrade},
     run::{self, Bounds},
 };
-
-/// Names a binary of a released version, for the upgrade from it.
-const RELEASED_VARIABLE: &str = "TOLLGATE_RELEASED";
 
 /// Hardly an election takes a second; the rest is patience with machines that do much else.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
@@ -64,15 +57,9 @@ async fn a_cluster_of_processes_keeps_its_promises_whatever_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: run tests/released/upgrade"]
 async fn a_cluster_is_upgraded_node_by_node_and_back_under_load() {
-    let Some(released) = env::var_os(RELEASED_VARIABLE) else {
-        // Not by a macro, whose output a test that passes would hide.
-        let _ = writeln!(
-            stderr(),
-            "\nSKIPPED the upgrade under load: set {RELEASED_VARIABLE} to a released binary"
-        );
-        return;
-    };
+    let released = env::var_os("TOLLGATE_RELEASED").expect("TOLLGATE_RELEASED names a released binary");
     let session = upgrade::rolling(released.into(), binary::server().unwrap(), 1).await.unwrap();
     println!("{:?}", session.tally);
     assert!(session.violations.is_empty(), "{}\n{:?}", session.violations.join("\n"), session.kept);

@@ -8,6 +8,7 @@ use std::{
 };
 
 use tokio::time::{Instant, sleep};
+use tollgate_limiter::LogVersion;
 use tollgate_replica::members::NodeId;
 
 use super::{
@@ -19,9 +20,6 @@ use crate::torture::{
     network::Kind,
     session::{self, Session},
 };
-
-/// Those of version 0.1.0.
-const FIRST_RULES: u32 = 1;
 
 /// How often the rules are looked at.
 const POLL: Duration = Duration::from_millis(50);
@@ -71,7 +69,8 @@ async fn follow_new_rules(scene: &mut Scene<'_>) -> Result<(), String> {
     let began = Instant::now();
     loop {
         let view = scene.cluster.view().await.map_err(|error| error.to_string())?;
-        if view.rules > FIRST_RULES && view.members.iter().all(|member| member.rules == view.rules) {
+        if view.rules == LogVersion::LATEST.0 && view.members.iter().all(|member| member.rules == view.rules)
+        {
             return Ok(());
         }
         if began.elapsed() > PATIENCE {
