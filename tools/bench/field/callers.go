@@ -37,11 +37,12 @@ type callers struct {
 
 	client *http.Client
 
-	mutex     sync.Mutex
-	started   int
-	served    int
-	rejected  int
-	failedIDs []string
+	mutex      sync.Mutex
+	started    int
+	served     int
+	rejected   int
+	unanswered int
+	failedIDs  []string
 }
 
 // response has the status 0 after a timeout or a broken connection.
@@ -90,6 +91,7 @@ func (c *callers) report(result *counts, v *vendor) {
 	result.Served = c.served
 	result.Failed = len(c.failedIDs)
 	result.Rejected = c.rejected
+	result.Unanswered = c.unanswered
 	result.Unfinished = max(0, c.calls-result.Served-result.Failed, c.writes-v.writes())
 	for _, id := range c.failedIDs {
 		if v.wrote(id) {
@@ -160,6 +162,9 @@ func (c *callers) recordFailure(id string, last response) {
 	c.failedIDs = append(c.failedIDs, id)
 	if last.fromProxy {
 		c.rejected++
+	}
+	if last.status == 0 {
+		c.unanswered++
 	}
 }
 

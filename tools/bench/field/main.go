@@ -22,6 +22,7 @@ type counts struct {
 	Served        int     `json:"served"`
 	Failed        int     `json:"failed"`
 	Rejected      int     `json:"rejected"`
+	Unanswered    int     `json:"unanswered"`
 	Unfinished    int     `json:"unfinished"`
 	MadeButFailed int     `json:"made_but_failed"`
 	MadeTwice     int     `json:"made_twice"`

@@ -8,7 +8,7 @@ from scenario import Scenario
 from trial import Contender, Counts
 
 # The columns of the short version.
-COUNTS = ("served", "failed", "rejected", "refused", "while_down", "made_but_failed", "made_twice", "connections")
+COUNTS = ("served", "failed", "rejected", "unanswered", "refused", "while_down", "made_but_failed", "made_twice", "connections")
 
 
 @dataclass(frozen=True)

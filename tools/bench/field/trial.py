@@ -42,6 +42,8 @@ class Counts:
     """Calls that ended in any other way, timeouts included."""
     rejected: int
     """Failed calls that Tollgate's proxy answered itself."""
+    unanswered: int
+    """Failed calls without a response, because the caller timed out or the connection broke."""
     unfinished: int
     """How many of a fixed number of calls or writes were missing when the time was up."""
     made_but_failed: int
