@@ -4,8 +4,8 @@
 //! ```sh
 //! cargo build --workspace --profile test --example rust-adapter --bin tollgate
 //! cargo test --workspace --test conformance                              # the Rust client
-//! ADAPTER="python adapter.py" cargo test --workspace --test conformance
-//! SCENARIO=streamed cargo test --workspace --test conformance            # scenarios with this in their name
+//! ADAPTER="python adapter.py" cargo test --workspace --test conformance   # `;` separates several adapters
+//! SCENARIO="streamed crowd" cargo test --workspace --test conformance    # scenarios with one of these words in their name
 //! ```
 //!
 //! | client | `ADAPTER` |
@@ -26,7 +26,7 @@
 //! Scenarios that stop no node run concurrently on one cluster. One that fails there runs again alone, and only that result
 //! counts. Client processes may open 1,024 files, the default on Linux.
 //!
-//! `known-failures.toml` lists what a client does not pass yet. Those scenarios are skipped, unless `SCENARIO` is the exact name
+//! `known-failures.toml` lists what a client does not pass yet. Those scenarios are skipped, unless `SCENARIO` has the exact name
 //! of one.
 //!
 //! # Adapters

@@ -1,6 +1,6 @@
 //! A process of the client under test: it gets orders, and reports how they ended.
 
-use std::{collections::BTreeMap, env, fs, path::Path, process::Stdio, time::Duration};
+use std::{collections::BTreeMap, fs, process::Stdio, time::Duration};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -54,10 +54,10 @@ pub struct Remains {
 }
 
 impl Adapter {
-    pub fn start(nodes: &str, environment: &BTreeMap<String, String>) -> Adapter {
+    pub fn start(command_line: &str, nodes: &str, environment: &BTreeMap<String, String>) -> Adapter {
         let log = NamedTempFile::new().unwrap();
         let mut command = Command::new("sh");
-        command.args(["-c", LIMITED, "adapter"]).args(program().split_whitespace());
+        command.args(["-c", LIMITED, "adapter"]).args(command_line.split_whitespace());
         command.env("TOLLGATE_NODES", nodes).envs(environment).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log.reopen().unwrap());
         let mut process = command.spawn().unwrap();
@@ -151,25 +151,4 @@ fn read(reports: ChildStdout) -> UnboundedReceiver<Report> {
         }
     });
     receiver
-}
-
-/// The command that starts the adapter: that of the Rust client, unless `ADAPTER` is set.
-pub fn program() -> String {
-    env::var("ADAPTER").unwrap_or_else(|_| {
-        // Examples are next to the directory of tests.
-        let this = env::current_exe().unwrap();
-        let built = this.ancestors().nth(2).unwrap().join("examples/rust-adapter");
-        assert!(
-            built.is_file(),
-            "build it first: cargo build --workspace --profile test --example rust-adapter"
-        );
-        built.to_str().unwrap().to_owned()
-    })
-}
-
-/// Whether the adapter under test is that of this client: the name of a file in its command begins with the client's.
-pub fn is_of(client: &str) -> bool {
-    program().split_whitespace().any(|word| {
-        Path::new(word).file_name().is_some_and(|file| file.to_string_lossy().starts_with(client))
-    })
 }

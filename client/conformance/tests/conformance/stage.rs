@@ -8,7 +8,7 @@ use tollgate_client::{
     Client, Outcome, Permit,
     v1::{GetResourceUsageRequest, GetResourceUsageResponse},
 };
-use tollgate_conformance::{Scenario, Step};
+use tollgate_conformance::Step;
 use tollgate_mock_vendor::{LABEL_HEADER, MockVendor, Outage};
 
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
     bad_page::BadPage,
     cluster::Cluster,
     evidence::{Evidence, Given},
+    selection::Case,
     setting,
 };
 
@@ -24,6 +25,8 @@ pub struct Stage<'a> {
     /// The test's own.
     client: Client,
     resource: String,
+    /// The command that starts a process of the client under test.
+    command_line: &'a str,
     slots: u32,
     vendor: MockVendor,
     bad_page: BadPage,
@@ -35,13 +38,15 @@ pub struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    pub async fn set(cluster: &'a Cluster, name: &str, scenario: &Scenario) -> Stage<'a> {
+    pub async fn set(cluster: &'a Cluster, case: &'a Case) -> Stage<'a> {
+        let Case { name, adapter, scenario } = case;
         let client = cluster.client().await;
         setting::define(&client, setting::resource(name, scenario)).await;
         Stage {
             cluster,
             client,
             resource: name.to_owned(),
+            command_line: adapter,
             slots: scenario.slots.unwrap_or_default(),
             vendor: MockVendor::start(setting::vendor(scenario)).await.unwrap(),
             bad_page: BadPage::start().await,
@@ -147,7 +152,8 @@ impl<'a> Stage<'a> {
             self.evidence
                 .secrets
                 .extend(environment.get("TOLLGATE_TOKEN").map(|token| token.trim().to_owned()));
-            self.adapters.insert(process, Adapter::start(&self.cluster.nodes, &environment));
+            self.adapters
+                .insert(process, Adapter::start(self.command_line, &self.cluster.nodes, &environment));
         }
     }
 

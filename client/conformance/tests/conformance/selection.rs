@@ -1,0 +1,80 @@
+//! Chooses the clients and the scenarios of a run, from `ADAPTER` and `SCENARIO`.
+
+use std::{collections::BTreeMap, env, fs, path::Path};
+
+use tollgate_conformance::Scenario;
+
+/// One scenario with one client.
+#[derive(Clone)]
+pub struct Case {
+    /// The names of the client and the scenario. This is also the name of the case's resource.
+    pub name: String,
+    /// The command that starts the client's adapter.
+    pub adapter: String,
+    pub scenario: Scenario,
+}
+
+/// The selected scenarios of each selected client, without its known failures.
+///
+/// # Panics
+/// If a word of `SCENARIO` selects nothing, because the run would pass without that check.
+pub fn cases() -> Vec<Case> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let known = fs::read_to_string(directory.join("known-failures.toml")).unwrap();
+    let known: BTreeMap<String, BTreeMap<String, String>> = toml::from_str(&known).unwrap();
+    let words = env::var("SCENARIO").unwrap_or_default();
+    let words: Vec<_> = words.split_whitespace().collect();
+    let mut scenarios = read_scenarios(&directory.join("scenarios"));
+    for word in &words {
+        assert!(scenarios.keys().any(|name| name.contains(word)), "SCENARIO: no scenario's name has {word}");
+    }
+    scenarios.retain(|name, _| words.is_empty() || words.iter().any(|word| name.contains(word)));
+
+    let mut cases = Vec::new();
+    for (index, adapter) in adapters().into_iter().enumerate() {
+        let listed = known.iter().find(|(client, _)| is_of(&adapter, client));
+        let client = listed.map_or_else(|| format!("adapter-{index}"), |(client, _)| client.clone());
+        for (name, scenario) in &scenarios {
+            match listed.and_then(|(_, failures)| failures.get(name)) {
+                Some(why) if !words.contains(&name.as_str()) => {
+                    println!("{client}/{name}: left out, a known failure: {why}");
+                }
+                _ => cases.push(Case {
+                    name: format!("{client}/{name}"),
+                    adapter: adapter.clone(),
+                    scenario: scenario.clone(),
+                }),
+            }
+        }
+    }
+    cases
+}
+
+fn read_scenarios(directory: &Path) -> BTreeMap<String, Scenario> {
+    let files = fs::read_dir(directory).unwrap().map(|file| file.unwrap().path());
+    files
+        .map(|file| {
+            let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
+            let scenario = toml::from_str(&fs::read_to_string(&file).unwrap()).expect(&name);
+            (name, scenario)
+        })
+        .collect()
+}
+
+/// The commands in `ADAPTER`, or the adapter of the Rust client.
+fn adapters() -> Vec<String> {
+    if let Ok(commands) = env::var("ADAPTER") {
+        return commands.split(';').map(str::to_owned).collect();
+    }
+    // Examples are next to the directory of tests.
+    let built = env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/rust-adapter");
+    assert!(built.is_file(), "build it first: cargo build --workspace --profile test --example rust-adapter");
+    vec![built.to_str().unwrap().to_owned()]
+}
+
+/// Whether the name of a file in the adapter's command begins with the client's name.
+fn is_of(adapter: &str, client: &str) -> bool {
+    adapter.split_whitespace().any(|word| {
+        Path::new(word).file_name().is_some_and(|file| file.to_string_lossy().starts_with(client))
+    })
+}
