@@ -38,7 +38,7 @@ demo *ARGS:
 e2e *ARGS:
     cargo build --profile production --workspace --bins
     TOLLGATE_E2E_LONG=1 TOLLGATE="$PWD/target/production/tollgate" TOLLGATE_CREW="$PWD/target/production/crew" \
-        cargo test --workspace --test vendor -- --nocapture --test-threads 1 {{ ARGS }}
+        cargo test --workspace --test vendor -- --include-ignored --nocapture --test-threads 1 {{ ARGS }}
 
 # Builds a static Linux binary with musl, and packs it into target/dist: archive, Debian package, wheel and OCI image (`--help`)
 dist *ARGS:
@@ -47,7 +47,7 @@ dist *ARGS:
 # Checks for minutes that 200 careless workers get 98 % of a vendor's rate through two proxies, while the leader and a proxy are killed
 e2e-proxy:
     [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
-    TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -s test_workers.py test_slow_vendor.py
+    TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -n 0 -s test_workers.py test_slow_vendor.py
 
 # Runs what CI runs
 ci:
@@ -170,6 +170,7 @@ nightly:
     just simulate --seeds 30000 --keep-going
     just seeded-bugs --afresh --seeds 10000
     just torture 30
+    tests/released/upgrade
     just e2e
     tests/packages/cargo-install
     just nightly-packages

@@ -1,4 +1,4 @@
-"""One cluster for all tests."""
+"""Each test process has one cluster and one PostgreSQL server for all of its tests."""
 
 import gc
 import os
@@ -26,8 +26,12 @@ def short_collections() -> None:
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("cluster")) as nodes:
-        yield nodes
+    cluster = Cluster(tmp_path_factory.mktemp("cluster"))
+    for node in cluster.members:
+        # No test kills this cluster's leader. Slower heartbeats save processor time, and a busy machine causes no election.
+        node.environment = {"TOLLGATE_ELECTION_TIMEOUT": "2s"}
+    with cluster:
+        yield cluster
 
 
 @pytest.fixture
