@@ -1,56 +1,92 @@
 # shellcheck shell=bash
-# Runs the functions of steps.sh, in the foreground or side by side, and keeps their output in target/ci.
+# Runs the functions of steps.sh in lanes, keeps their output in target/ci, and ends the run with their durations.
 
 logs=target/ci
 rm -rf "$logs"
 mkdir -p "$logs"
+# A line for each step that has ended: its name, result, start, duration and processor time, in seconds.
+results=$logs/results
+touch $results
 
-declare -A process_of_step=()
-trap '[ ${#process_of_step[@]} = 0 ] || kill -- "${process_of_step[@]/#/-}" 2>/dev/null || true' EXIT
+lanes=()
+background_lanes=()
+trap 'stop_lanes "${lanes[@]}" "${background_lanes[@]}"; report_durations' EXIT
 
 heading() { printf '\n== %02d:%02d %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "${*//_/ }"; }
 
-run() {
-  heading "$1"
-  "$1" 2>&1 | tee "$logs/$1.log"
+# Starts steps that run one after the other, beside the other lanes.
+lane() {
+  start_lane 0 "$@"
+  lanes+=($!)
 }
 
-# Starts steps in the background. Each gets a process group, so that none of its processes outlives the run.
-start() {
-  local step
-  heading "starting: $*"
-  set -m
-  for step; do
-    "$step" </dev/null >"$logs/$step.log" 2>&1 &
-    process_of_step[$step]=$!
-  done
-  set +m
+# Starts a lane that gets only the processor time that the other lanes leave.
+background() {
+  start_lane 19 "$@"
+  background_lanes+=($!)
 }
 
-# Starts a step when another one has ended, so that the number of running steps does not grow: start_after EARLIER STEP
-start_after() {
-  while kill -0 "${process_of_step[$1]}" 2>/dev/null; do sleep 1; done
-  start "$2"
-}
-
-# Waits for steps and prints their output, that of failed steps last.
+# Waits for the lanes, except those in the background. Ends the run if a step has failed.
 finish() {
-  local step failed=()
-  for step; do
-    if wait "${process_of_step[$step]}"; then
-      heading "passed: $step"
-      cat "$logs/$step.log"
-    else
-      failed+=("$step")
-    fi
-    kill -- "-${process_of_step[$step]}" 2>/dev/null || true
-    unset "process_of_step[$step]"
-  done
-  for step in "${failed[@]}"; do
+  wait "${lanes[@]}"
+  stop_lanes "${lanes[@]}"
+  lanes=()
+  local step failed
+  failed=$(awk '$2 == "failed" { print $1 }' $results)
+  for step in $failed; do
     cat "$logs/$step.log"
     heading "failed: $step"
   done
-  [ ${#failed[@]} = 0 ]
+  [ -z "$failed" ]
+}
+
+finish_background() {
+  lanes=("${background_lanes[@]}")
+  background_lanes=()
+  finish
+}
+
+# Runs steps while no other lane starts.
+run() {
+  lane "$@"
+  finish
+}
+
+# Each lane gets a process group, so that none of its processes outlives the run: start_lane NICENESS STEP...
+start_lane() {
+  set -m
+  run_lane "$@" </dev/null &
+  set +m
+}
+
+run_lane() {
+  local step
+  renice -n "$1" -p $BASHPID >/dev/null
+  for step in "${@:2}"; do run_step "$step"; done
+}
+
+stop_lanes() { [ $# = 0 ] || kill -- "${@/#/-}" 2>/dev/null || true; }
+
+# Runs a step and records its result. `finish` prints the output of failed steps, so that it comes last.
+run_step() {
+  local start=$SECONDS result=passed log=$logs/$1.log TIMEFORMAT='%0R %0U %0S' duration user system
+  # The step is a job, because `set -e` has no effect within a command whose status is tested.
+  "$1" >"$log" 2>&1 &
+  { time wait $! || result=failed; } 2>"$logs/$1.time"
+  read -r duration user system < <(tail -n 1 "$logs/$1.time")
+  rm "$logs/$1.time"
+  echo "$1 $result $start $duration $((user + system))" >>$results
+  if [ $result = passed ]; then printf '%s\n' "$(heading "passed: $1" && cat "$log")"; else heading "failed: $1"; fi
+}
+
+report_durations() {
+  heading "durations"
+  sort -k 3,3n $results | awk -v total=$SECONDS '
+    function minutes(seconds) { return sprintf("%d:%02d", seconds / 60, seconds % 60) }
+    function row(step, result, start, duration, processors) { printf "%-26s %-7s %6s %9s %11s\n", step, result, start, duration, processors }
+    BEGIN { row("step", "result", "start", "duration", "processors") }
+    { row($1, $2, minutes($3), minutes($4), minutes($5)); used += $5 }
+    END { row("total", "", "", minutes(total), minutes(used)) }'
 }
 
 # Whether a command works. If not, prints that the calling step is skipped.

@@ -16,8 +16,12 @@ compile_with_clippy() {
 }
 
 binary=$PWD/target/debug/tollgate
+simulator=target/simulator/debug
 adapters=$PWD/client/conformance/adapters
-edges=(haproxy-tcp haproxy-http haproxy-http2 nginx)
+python_tools=$PWD/target/proxy-tests/bin
+
+# The interpreter of the Python client's tests.
+client_python() { echo "$PWD/target/client-python/$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')/bin/python"; }
 
 install_tools() { .ci/install-tools; }
 
@@ -29,6 +33,26 @@ formatting() {
 licences() {
   has cargo-deny --version || return 0
   cargo deny check bans licenses sources
+}
+
+# Building a test of the server also builds its binary. With --workspace, the features match those of all later builds.
+build_binary() {
+  cargo test --quiet --workspace --test cli --no-run
+  # Two builds in one directory wait for each other, so the simulator gets a copy of the compiled dependencies.
+  mkdir -p $simulator/deps
+  cp -au target/debug/.fingerprint target/debug/build $simulator
+  find target/debug/deps -name 'lib*' ! -name '*tollgate*' -exec cp -au -t $simulator/deps {} +
+}
+
+# Installs what the suites in other languages need, so that no two of them install the same packages at once.
+prepare_other_languages() {
+  export TOLLGATE=$binary
+  mkdir -p target/debug
+  tests/python/run --version
+  client/python/run-tests --version
+  tests/proxy/run -n 0 --collect-only >/dev/null
+  has go version || return 0
+  go build -C "$adapters/go" -o "$PWD/target/go-adapter"
 }
 
 build_and_lint_rust() {
@@ -43,33 +67,51 @@ rust_tests() { cargo test --workspace; }
 
 command_line_tests() { cargo test --workspace --test cli; }
 
-fleets_and_overload() { cargo test --workspace --test fleet --test overload --test vendor --test wire; }
+store_in_postgres() {
+  if ! PYTHONPATH=tests python3 -B -c 'import harness, sys; sys.exit(not harness.postgres_programs())'; then
+    echo "SKIPPED the store in PostgreSQL: it is not installed"
+    return
+  fi
+  server/store/test-postgres
+}
 
-torture() { cargo test --workspace --test torture -- --nocapture --test-threads 1; }
+fleet_and_wire() { cargo test --workspace --test fleet --test wire; }
+
+shares_of_a_rate() { cargo test --workspace --test overload --test vendor; }
+
+torture() { cargo test --workspace --test torture -- --nocapture; }
+
+# `just nightly` builds the last release from its commit. This step uses the release's binary, if it lies beside the checkout.
+rolling_upgrade() {
+  local version commit archive
+  read -r version commit < <(tail -n 1 tests/released/commits.txt)
+  archive=../shared/released/$version/tollgate-$commit-$(uname -m).xz
+  if [ ! -f "$archive" ]; then
+    echo "SKIPPED the rolling upgrade: there is no binary of $version, and tests/released/upgrade would have to build it"
+    return
+  fi
+  xz --decompress --stdout "$archive" >"target/tollgate-$version"
+  chmod +x "target/tollgate-$version"
+  tests/released/upgrade "target/tollgate-$version"
+}
 
 # Seeds 1 to 1,000, and the seeded bugs, each of which a checker must catch.
 simulations() {
   unset RUSTC_WORKSPACE_WRAPPER
-  # Two builds in one directory wait for each other, so the simulator gets a copy of the compiled dependencies.
-  local build=target/simulator/debug
-  mkdir -p $build/deps
-  cp -a target/debug/.fingerprint target/debug/build $build
-  find target/debug/deps -name 'lib*' ! -name '*tollgate*' -exec cp -a {} $build/deps \;
-  # With --workspace, the features match those of the copy. Building a test also builds the programs of its package.
-  nice -n 19 cargo test --quiet --no-run --config tests/sim/optimised.toml --target-dir target/simulator --workspace --test simulation
-  nice -n 19 $build/simulate --first 1 --seeds 1000 --no-minimise
-  nice -n 19 $build/seeded_bugs
+  cargo test --quiet --no-run --config tests/sim/optimised.toml --target-dir target/simulator --workspace --test simulation
+  $simulator/simulate --first 1 --seeds 1000 --no-minimise
+  $simulator/seeded_bugs
 }
 
-# Installs, compiles and lints what the later suites need.
-prepare_other_languages() {
-  export TOLLGATE=$binary
-  nice -n 19 tests/python/run --collect-only >/dev/null
-  nice -n 19 client/python/run-tests --collect-only --quiet --quiet
-  nice -n 19 tests/proxy/run --lint
-  nice -n 19 tests/proxy/run --collect-only >/dev/null
+# Lints and type-checks the code that no client's `run-tests` covers.
+lint_other_languages() {
+  TOLLGATE=$binary tests/proxy/run --lint
+  lint_scripts
+  lint_python
+  TOLLGATE=$binary tools/reference/run --check
   has go version || return 0
-  nice -n 19 go -C client/go test -run '^$' ./...
+  lint_go tools/bench/field
+  lint_go tools/bench/deferred
 }
 
 lint_scripts() {
@@ -77,75 +119,20 @@ lint_scripts() {
   .ci/lint-scripts
 }
 
-generated_reference() {
-  local tools=target/proxy-tests/bin
-  $tools/ruff check --quiet --no-cache tools/reference
-  MYPYPATH=tools/reference $tools/mypy --strict --python-version 3.11 --cache-dir target/mypy-reference tools/reference
-  TOLLGATE=$binary tools/reference/run --check
-}
-
-python_stubs() { TOLLGATE=$binary tests/python/run --ignore test_programs.py --ignore test_manual.py; }
-
-manual() {
-  local tools=target/proxy-tests/bin
-  $tools/ruff check --quiet --no-cache --config client/python/pyproject.toml docs/examples
-  $tools/mypy --strict --cache-dir target/mypy-examples docs/examples/*.py
-  TOLLGATE=$binary tests/python/run test_programs.py test_manual.py
-}
-
-packages() { TOLLGATE=$binary tests/packages/run; }
-
-# The proxy's suite is the longest, so it runs in three parts.
-proxy() { TOLLGATE=$binary tests/proxy/run -k 'not test_deferred'; }
-proxy_with_sqlite() { TOLLGATE=$binary tests/proxy/run -k 'test_deferred and not postgres'; }
-proxy_with_postgres() { TOLLGATE=$binary tests/proxy/run -k 'test_deferred and postgres'; }
-
-# Runs the scenarios that every client must pass: conformance ADAPTER
-conformance() { ADAPTER=$1 cargo test --workspace --test conformance; }
-
-# Runs the scenarios whose names contain SCENARIO behind load balancers and proxies: in_networks SCENARIO ADAPTER NETWORK...
-in_networks() { SCENARIO=$1 ADAPTER=$2 tests/networks/run "${@:3}"; }
-
-python_client() {
-  export TOLLGATE=$binary
-  client/python/run-tests
+lint_python() {
   local python mypy=(-m mypy --config-file client/python/pyproject.toml --cache-dir target/mypy)
-  for python in "$PWD"/target/client-python/*/bin/python; do
-    "$python" -m ruff check --quiet tests/python tests/networks/worker tools/bench/scripts tools/bench/field
-    "$python" "${mypy[@]}" tests/released/*/examples/*.py tools/bench/scripts
-    MYPYPATH=tools/bench/scripts:tests "$python" "${mypy[@]}" --python-version 3.11 tools/bench/field
-    "$python" -m pytest -q -p no:cacheprovider tools/bench/scripts
-    conformance "$python $adapters/python.py"
-    in_networks leader-killed "$python $adapters/python.py" name "${edges[@]}" squid
-    in_networks streamed "$python $adapters/python.py" "${edges[@]}"
-    in_networks crowd "$python $adapters/python.py" nginx nginx-grpc
-  done
-}
+  python=$(client_python)
+  "$python" -m ruff check --quiet tests/python tests/networks/worker tools/bench/scripts tools/bench/field
+  "$python" "${mypy[@]}" tests/released/*/examples/*.py tools/bench/scripts
+  MYPYPATH=tools/bench/scripts:tests "$python" "${mypy[@]}" --python-version 3.11 tools/bench/field
 
-typescript_client() {
-  has node --version || return 0
-  export TOLLGATE=$binary
-  client/typescript/run-tests
-  conformance "node $adapters/typescript.mjs"
-  in_networks leader-killed "node $adapters/typescript.mjs" name "${edges[@]}" squid
-  in_networks streamed "node $adapters/typescript.mjs" "${edges[@]}"
-  in_networks crowd "node $adapters/typescript.mjs" nginx nginx-grpc
-}
-
-go_client() {
-  has go version || return 0
-  export TOLLGATE=$binary
-  client/go/run-tests
-  go build -C "$adapters/go" -o "$PWD/target/go-adapter"
-  conformance "$PWD/target/go-adapter"
-  in_networks leader-killed "$PWD/target/go-adapter" name "${edges[@]}" squid
-  in_networks crowd "$PWD/target/go-adapter" nginx nginx-grpc
-}
-
-rust_client() {
-  export TOLLGATE=$binary
-  in_networks leader-killed "$PWD/target/debug/examples/rust-adapter" name "${edges[@]}" squid
-  in_networks crowd "$PWD/target/debug/examples/rust-adapter" nginx nginx-grpc
+  local ruff=$python_tools/ruff strict=("$python_tools/mypy" --strict --python-version 3.11 --cache-dir target/mypy-tools)
+  "$ruff" format --quiet --no-cache --check tools/bench/deferred
+  "$ruff" check --quiet --no-cache tools/reference tools/bench/deferred
+  "$ruff" check --quiet --no-cache --config client/python/pyproject.toml docs/examples
+  MYPYPATH=tools/reference "${strict[@]}" tools/reference
+  MYPYPATH=tools/bench/field:tools/bench/scripts:tests "${strict[@]}" tools/bench/deferred
+  "${strict[@]}" docs/examples/*.py
 }
 
 # Checks the format of a Go module, and vets it: lint_go DIRECTORY
@@ -156,19 +143,54 @@ lint_go() {
   go -C "$1" vet .
 }
 
+python_stubs() { TOLLGATE=$binary tests/python/run --ignore test_programs.py --ignore test_manual.py; }
+
+manual() { TOLLGATE=$binary tests/python/run test_programs.py test_manual.py; }
+
+packages() { TOLLGATE=$binary tests/packages/run; }
+
+proxy() { TOLLGATE=$binary tests/proxy/run; }
+
+# Runs the scenarios that every client must pass: conformance ADAPTER
+conformance() { ADAPTER=$1 cargo test --workspace --test conformance; }
+
+python_client() {
+  export TOLLGATE=$binary
+  client/python/run-tests
+  "$(client_python)" -m pytest -q -p no:cacheprovider tools/bench/scripts
+  conformance "$(client_python) $adapters/python.py"
+}
+
+typescript_client() {
+  has node --version || return 0
+  export TOLLGATE=$binary
+  client/typescript/run-tests
+  conformance "node $adapters/typescript.mjs"
+}
+
+go_client() {
+  has go version || return 0
+  export TOLLGATE=$binary
+  client/go/run-tests
+  conformance "$PWD/target/go-adapter"
+}
+
+# All clients behind load balancers and proxies. This step needs the package that typescript_client builds.
+networks() {
+  local all
+  all="$PWD/target/debug/examples/rust-adapter;$(client_python) $adapters/python.py"
+  if has node --version; then all+=";node $adapters/typescript.mjs"; fi
+  if has go version; then all+=";$PWD/target/go-adapter"; fi
+  TOLLGATE=$binary ADAPTER=$all tests/networks/run
+}
+
 proxy_at_distant_vendors() {
   has go version && has python3 -c 'import tomllib' || return 0
-  lint_go tools/bench/field
   TOLLGATE=$binary tools/bench/field/run --short
 }
 
 deferred_calls() {
   has go version && has python3 -c 'import tomllib' || return 0
-  local tools=target/proxy-tests/bin bench=tools/bench/deferred
-  lint_go $bench
-  $tools/ruff format --quiet --no-cache --check $bench
-  $tools/ruff check --quiet --no-cache $bench
-  MYPYPATH=tools/bench/field:tools/bench/scripts:tests $tools/mypy --strict --python-version 3.11 --cache-dir target/mypy-deferred $bench
-  PYTHONPYCACHEPREFIX=target/pycache $tools/pytest -q -p no:cacheprovider $bench
-  TOLLGATE=$binary $bench/run --short
+  PYTHONPYCACHEPREFIX=target/pycache "$python_tools/pytest" -q -p no:cacheprovider tools/bench/deferred
+  TOLLGATE=$binary tools/bench/deferred/run --short
 }
