@@ -119,12 +119,6 @@ impl Attempt {
             .map(drop)
     }
 
-    /// Acts as if the commit of [`begin`](Attempt::begin) had failed without taking effect.
-    #[cfg(test)]
-    pub(crate) fn fail_to_begin(&mut self) {
-        self.is_begun = true;
-    }
-
     async fn step(&self, action: Action) -> Result<bool> {
         let step = Step {
             id: self.id,

@@ -24,6 +24,7 @@ mod attempt;
 mod callbacks;
 mod change;
 mod cipher;
+mod clock;
 mod find;
 mod lines;
 mod model;
@@ -43,7 +44,6 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use self::worker::{Reader, Writer};
 pub use self::{
     accept::{Acceptance, Bound, NewCall},
     attempt::{Attempt, Loaded},
@@ -56,6 +56,10 @@ pub use self::{
         State,
     },
     sql::Location,
+};
+use self::{
+    clock::Clock,
+    worker::{Reader, Writer},
 };
 
 /// Why the store cannot do its work.
@@ -123,16 +127,19 @@ struct Shared {
     proxy: i64,
     /// The store's random id, or 0 until the first connection.
     id: AtomicI64,
-    /// How far the database's clock is ahead of this machine's.
-    clock_offset: AtomicI64,
+    clock: Clock,
 }
 
 impl Store {
     /// Opens the store, and creates or migrates its tables. If a PostgreSQL server cannot be reached, that happens at the first
     /// operation that reaches it.
     pub async fn open(settings: Settings) -> Result<Store> {
+        Store::open_with_clock(settings, Clock::Database { offset: 0.into() }).await
+    }
+
+    async fn open_with_clock(settings: Settings, clock: Clock) -> Result<Store> {
         let proxy = rand::random_range(1..=i64::MAX);
-        let shared = Arc::new(Shared { settings, proxy, id: 0.into(), clock_offset: 0.into() });
+        let shared = Arc::new(Shared { settings, proxy, id: 0.into(), clock });
         let (writer, reader) = (Writer::start(shared.clone())?, Reader::start(shared.clone())?);
         let store = Store { shared, writer, reader };
         match store.heartbeat().await {
@@ -164,7 +171,7 @@ impl Store {
 
 impl Shared {
     fn now(&self) -> Millis {
-        wall_time() + self.clock_offset.load(Relaxed)
+        self.clock.now()
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     change::Change,
     schema,
     sql::{Access, Database},
-    upkeep, wall_time,
+    upkeep,
 };
 
 /// The most writes in one transaction. A call that has its permit waits for the current transaction, and then for its own.
@@ -153,8 +153,7 @@ impl Session {
         let (shared, is_new) = (&*self.shared, self.database.is_none());
         let connect = || shared.settings.location.connect(Access::Write);
         let mut database = self.database.take().map_or_else(connect, Ok)?;
-        let now = database.begin()?;
-        shared.clock_offset.store(now - wall_time(), Relaxed);
+        let now = shared.clock.synchronize(database.begin()?);
         if is_new {
             schema::prepare(&mut *database, shared, shared.settings.starts_paused && !self.has_joined)?;
         }

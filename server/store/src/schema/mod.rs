@@ -49,7 +49,8 @@ pub fn prepare(database: &mut dyn Database, shared: &Shared, is_restored: bool) 
     Ok(())
 }
 
-fn migrate(database: &mut dyn Database, migrations: &[&str]) -> Result<()> {
+/// Runs the `migrations` that the database has not had yet.
+pub fn migrate(database: &mut dyn Database, migrations: &[&str]) -> Result<()> {
     database.define("CREATE TABLE IF NOT EXISTS tollgate_migrations (version SERIAL_KEY)")?;
     let version = database.query_one("SELECT MAX(version) FROM tollgate_migrations", values![])?.integer();
     let missing = migrations.get(version as usize..).ok_or_else(|| {
@@ -63,26 +64,4 @@ fn migrate(database: &mut dyn Database, migrations: &[&str]) -> Result<()> {
         database.execute("INSERT INTO tollgate_migrations VALUES ($1)", values![version])?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Location, sql::Access};
-
-    #[test]
-    fn each_migration_runs_once_and_a_newer_schema_is_refused() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut database =
-            Location::Sqlite(directory.path().join("calls.db")).connect(Access::Write).unwrap();
-        let migrations =
-            ["CREATE TABLE runs (n BIGINT); INSERT INTO runs VALUES (1)", "UPDATE runs SET n = n + 10"];
-        for known in [1, 1, 2, 2] {
-            migrate(&mut *database, &migrations[..known]).unwrap();
-        }
-        assert_eq!(database.query_one("SELECT n FROM runs", values![]).unwrap().integer(), 11);
-
-        let refusal = migrate(&mut *database, &migrations[..1]).unwrap_err();
-        assert!(matches!(refusal, Error::Misconfigured(message) if message.contains("has version 2")));
-    }
 }

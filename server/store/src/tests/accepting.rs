@@ -1,0 +1,114 @@
+//! New calls: their contents, idempotency keys, bounds and lines.
+
+use super::*;
+
+on_both_databases!(
+    a_request_is_read_back_as_it_was_accepted,
+    each_team_and_account_has_its_own_idempotency_keys,
+    a_call_that_exceeds_a_bound_on_bytes_is_refused,
+    the_used_share_is_1_when_calls_are_refused,
+    a_position_counts_the_calls_ahead_and_names_the_blocking_line,
+    many_lanes_share_a_line_even_if_earlier_lines_are_idle,
+);
+
+/// The texts contain everything that the store replaces in its SQL, and the syntax of PostgreSQL's arrays.
+async fn a_request_is_read_back_as_it_was_accepted(database: &TestDatabase) {
+    let store = database.open().await;
+    let text = |field: &str| format!("{field} $1 ?2 VALUES SERIAL_KEY '\"\\ {{NULL,é}}");
+    let labels = LineLabels {
+        team: text("team"),
+        upstream: text("upstream"),
+        resource: text("resource"),
+        consumer: text("consumer"),
+        priority: text("priority"),
+    };
+    let head =
+        Head { uri: text("uri"), headers: vec![(text("name"), vec![0, 255].into())], ..Head::default() };
+    let bodies = [Vec::new(), (0..=255).collect(), vec![7; 100_000]];
+    let new_call = |body: &Vec<u8>| NewCall {
+        labels: labels.clone(),
+        demand: text("demand"),
+        head: head.clone(),
+        body: body.clone().into(),
+        token: Some(text("token")),
+        ..call()
+    };
+    let ids = accept_all(&store, bodies.iter().map(new_call)).await;
+
+    for (id, body) in ids.into_iter().zip(bodies) {
+        let request = store.load(id).await.unwrap().unwrap().request.unwrap();
+        assert_eq!(request, (head.clone(), body.clone().into(), Some(text("token"))));
+        assert_eq!(store.request_body(id).await.unwrap(), Some(body.into()));
+        let record = record(&store, id).await;
+        assert_eq!(record.head, head);
+        assert_eq!(record.position.line.labels, labels);
+        assert_eq!(record.position.line.demand, text("demand"));
+    }
+}
+
+async fn each_team_and_account_has_its_own_idempotency_keys(database: &TestDatabase) {
+    let store = database.open().await;
+    let calls = || {
+        let other_account = NewCall { account: "ada".to_owned(), ..call_of("sales") };
+        [call_of("sales"), call_of("support"), other_account].map(|call| with_key("order-1", call))
+    };
+    let ids = accept_all(&store, calls()).await;
+
+    let repeats = in_one_transaction(&store, join_all(calls().map(|call| store.accept(call)))).await;
+    for (repeat, id) in repeats.into_iter().zip(ids) {
+        assert!(matches!(repeat, Ok(Acceptance::Repeated(first)) if first == id), "{repeat:?}");
+    }
+}
+
+async fn a_call_that_exceeds_a_bound_on_bytes_is_refused(database: &TestDatabase) {
+    let mut settings = database.settings();
+    (settings.team.bytes, settings.total.bytes) = (15_000, 25_000);
+    let store = database.open_with(settings).await.unwrap();
+    let large = |team| NewCall { body: vec![0; 10_000].into(), ..call_of(team) };
+
+    accept(&store, large("sales")).await;
+    assert!(matches!(store.accept(large("sales")).await, Ok(Acceptance::Full(Bound::TeamBytes(15_000)))));
+    accept(&store, large("support")).await;
+    assert!(matches!(store.accept(large("billing")).await, Ok(Acceptance::Full(Bound::Bytes(25_000)))));
+    accept(&store, call_of("billing")).await;
+}
+
+async fn the_used_share_is_1_when_calls_are_refused(database: &TestDatabase) {
+    let mut settings = database.settings();
+    settings.team.calls = 2;
+    let store = database.open_with(settings).await.unwrap();
+    let first = accept(&store, call()).await;
+    accept(&store, call()).await;
+    assert_eq!(store.used_share().await, Ok(1.0));
+
+    send(&store, first, State::Succeeded).await;
+    // The share of a nearly full disk may be above a half.
+    assert!((0.5..1.0).contains(&store.used_share().await.unwrap()));
+}
+
+async fn a_position_counts_the_calls_ahead_and_names_the_blocking_line(database: &TestDatabase) {
+    let store = database.open().await;
+    let ids = accept_all(&store, [call(), call(), NewCall { chain: Some(1), ..call() }]).await;
+    assert_eq!(record(&store, ids[2]).await.position.ahead, 2);
+    send(&store, ids[0], State::Succeeded).await;
+    assert_eq!(record(&store, ids[2]).await.position.ahead, 1);
+
+    let blocked = store.accept(NewCall { lane: 1, chain: Some(1), ..call() }).await;
+    let Ok(Acceptance::Stored(id, position)) = blocked else { panic!("{blocked:?}") };
+    for position in [*position, record(&store, id).await.position] {
+        assert_eq!(position.ahead, 0);
+        assert_eq!(position.blocker.unwrap().id, line_of(&store, ids[2]).await.id);
+    }
+}
+
+async fn many_lanes_share_a_line_even_if_earlier_lines_are_idle(database: &TestDatabase) {
+    let store = database.open().await;
+    // A family has at most 64 busy lines of its own, and at most 256 lines.
+    for (round, own_lines) in (0..).zip([64, 64, 64, 63, 0]) {
+        let ids = accept_all(&store, (0..70).map(|lane| NewCall { lane: 70 * round + lane, ..call() })).await;
+        let records = store.records(ids.clone()).await.unwrap();
+        assert_eq!(records.iter().filter(|record| !record.position.line.is_mixed).count(), own_lines);
+        store.cancel(ids).await.unwrap();
+    }
+    assert_eq!(store.lines().await.unwrap().len(), 256);
+}

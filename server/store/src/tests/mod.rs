@@ -1,0 +1,44 @@
+//! The store's suite. Each test is written once, and runs against SQLite and against PostgreSQL.
+//!
+//! `cargo test` runs the SQLite half, and reports the PostgreSQL half as ignored. `server/store/test-postgres` starts a server and
+//! runs that half. To use another server, set `TOLLGATE_TEST_POSTGRES` to a URL whose user may create databases.
+//!
+//! Time stands still in all tests, until a test moves it.
+
+/// Declares a test for each database from each `async fn(&TestDatabase)`. A function that is not listed causes a warning.
+macro_rules! on_both_databases {
+    ($($test:ident),+ $(,)?) => {
+        mod on_sqlite {$(
+            #[tokio::test]
+            async fn $test() {
+                super::$test(&super::TestDatabase::sqlite()).await;
+            }
+        )+}
+
+        mod on_postgres {$(
+            #[tokio::test]
+            #[ignore = "needs PostgreSQL: run server/store/test-postgres"]
+            async fn $test() {
+                super::$test(&super::TestDatabase::postgres()).await;
+            }
+        )+}
+    };
+}
+
+mod accepting;
+mod attempts;
+mod callbacks;
+mod database;
+mod finding;
+mod lines;
+mod opening;
+mod operating;
+mod shorthand;
+mod upkeep;
+
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+
+use self::{database::*, shorthand::*};
+use crate::*;

@@ -1,0 +1,126 @@
+//! The checks at a new connection: the schema, the key, the clock, and whether the database is a copy.
+
+use std::fs;
+
+use super::*;
+use crate::{schema::migrate, sql::Database};
+
+on_both_databases!(
+    each_migration_runs_once_and_a_newer_schema_is_refused,
+    a_store_keeps_its_id_and_refuses_another_key,
+    the_database_supplies_the_time_in_unix_milliseconds,
+    a_restored_copy_sends_nothing_until_it_is_resumed,
+    a_store_that_starts_paused_does_not_pause_again_when_it_reconnects,
+);
+
+async fn each_migration_runs_once_and_a_newer_schema_is_refused(database: &TestDatabase) {
+    let migrations =
+        ["CREATE TABLE runs (n SERIAL_KEY); INSERT INTO runs VALUES (1)", "UPDATE runs SET n = n + 10"];
+    let migrate_to = |known: usize| {
+        database.connected(|connection| {
+            migrate(connection, &migrations[..known])?;
+            Ok(connection.query_one("SELECT n FROM runs", Vec::new())?.integer())
+        })
+    };
+    assert_eq!([1, 1, 2, 2].map(migrate_to), [Ok(1), Ok(1), Ok(11), Ok(11)]);
+    assert!(matches!(migrate_to(1), Err(Error::Misconfigured(message)) if message.contains("has version 2")));
+}
+
+async fn a_store_keeps_its_id_and_refuses_another_key(database: &TestDatabase) {
+    let store = database.open().await;
+    let id = store.id();
+    database.crash(store);
+
+    let settings = Settings { key: Key::from_secret(&Key::new_secret()).unwrap(), ..database.settings() };
+    let refusal = database.open_with(settings).await.err();
+    assert!(matches!(refusal, Some(Error::Misconfigured(message)) if message.contains("another key")));
+    assert_eq!(database.open().await.id(), id);
+}
+
+/// This is the only test with a real clock. Its margin of a day is enough to notice a wrong unit.
+async fn the_database_supplies_the_time_in_unix_milliseconds(database: &TestDatabase) {
+    let store = Store::open(database.settings()).await.unwrap();
+    let accepted_at = record(&store, accept(&store, call()).await).await.accepted_at;
+    for time in [accepted_at, store.now()] {
+        assert!(time.abs_diff(wall_time()) < 86_400_000, "{time}");
+    }
+}
+
+async fn a_restored_copy_sends_nothing_until_it_is_resumed(database: &TestDatabase) {
+    let store = database.open().await;
+    let ids = accept_all(&store, [call(), with_key("order-1", call())]).await;
+    database.close(store);
+    restore_from_copy(database);
+
+    let store = database.open().await;
+    assert_eq!(line_of(&store, ids[0]).await.hold, "RESTORED");
+    assert_eq!(claim(&store).await, []);
+    assert!(!load(&store, ids[0]).await.begin().await.unwrap());
+    // The original may have sent the cancelled call, so its key stays in use.
+    store.cancel(vec![ids[1]]).await.unwrap();
+    assert!(matches!(store.accept(with_key("order-1", call())).await, Ok(Acceptance::Repeated(_))));
+
+    assert_eq!(store.resume(|_| true).await, Ok(1));
+    database.crash(store);
+    begin(&database.open().await, ids[0]).await;
+}
+
+async fn a_store_that_starts_paused_does_not_pause_again_when_it_reconnects(database: &TestDatabase) {
+    let store = database.open().await;
+    let id = accept(&store, call()).await;
+    database.crash(store);
+
+    let store = database.open_with(Settings { starts_paused: true, ..database.settings() }).await.unwrap();
+    assert_eq!(line_of(&store, id).await.hold, "RESTORED");
+    store.resume(|_| true).await.unwrap();
+    with_failed_commit(&store, store.heartbeat()).await.unwrap_err();
+    begin(&store, id).await;
+}
+
+/// The file keeps its inode, so only the number of attempts in the lock file shows that it is old.
+#[tokio::test]
+async fn an_old_copy_that_overwrites_the_sqlite_file_is_noticed() {
+    let database = TestDatabase::sqlite();
+    let store = database.open().await;
+    let id = accept(&store, call()).await;
+    let copy = database.files();
+    send(&store, id, State::Succeeded).await;
+    database.close(store);
+    copy.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+
+    assert_eq!(line_of(&database.open().await, id).await.hold, "RESTORED");
+}
+
+/// The store ignores errors in these queries, so no other test would notice a wrong query.
+#[test]
+#[ignore = "needs PostgreSQL: run server/store/test-postgres"]
+fn the_identity_on_postgres_leaves_out_only_the_parts_that_the_server_refuses() {
+    let database = TestDatabase::postgres();
+    let read = |connection: &mut dyn Database| {
+        connection.begin()?;
+        connection.define("CREATE TABLE tollgate_identity (identity TEXT)")?;
+        let whole = connection.identity()?;
+        connection.define(
+            "CREATE FUNCTION pg_control_system() RETURNS BIGINT LANGUAGE sql AS 'SELECT 1';
+            SET LOCAL search_path = public, pg_catalog",
+        )?;
+        Ok((whole, connection.identity()?))
+    };
+    let (whole, partial) = database.connected(read).unwrap();
+    let parts: Vec<_> = whole.split(' ').collect();
+    let [database_id, table_id, _system_id, timeline] = parts[..] else { panic!("{whole}") };
+    assert_eq!(partial, format!("{database_id} {table_id} {timeline}"));
+}
+
+/// Replaces SQLite's file with a copy, or creates PostgreSQL's table again as a restore from a dump does.
+fn restore_from_copy(database: &TestDatabase) {
+    if let Location::Sqlite(file) = &database.location {
+        let copy = file.with_extension("copy");
+        fs::copy(file, &copy).unwrap();
+        fs::rename(copy, file).unwrap();
+    } else {
+        let recreate = "ALTER TABLE tollgate_identity RENAME TO original;
+            CREATE TABLE tollgate_identity AS SELECT * FROM original; DROP TABLE original";
+        database.connected(|connection| connection.define(recreate)).unwrap();
+    }
+}

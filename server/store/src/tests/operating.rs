@@ -1,0 +1,46 @@
+//! The changes that people make.
+
+use super::*;
+
+on_both_databases!(
+    a_retry_can_replace_the_token,
+    a_retried_write_waits_for_the_write_that_has_taken_its_place,
+    resuming_a_line_with_a_problem_makes_its_calls_due,
+);
+
+async fn a_retry_can_replace_the_token(database: &TestDatabase) {
+    let store = database.open().await;
+    let calls = ["sales", "support"].map(|team| NewCall { token: Some("old".to_owned()), ..call_of(team) });
+    let ids = accept_all(&store, calls).await;
+    store.cancel(ids.clone()).await.unwrap();
+    store.retry(ids.clone(), |labels| (labels.team == "sales").then(|| "new".to_owned())).await.unwrap();
+
+    for (id, expected) in ids.into_iter().zip(["new", "old"]) {
+        let (_, _, token) = store.load(id).await.unwrap().unwrap().request.unwrap();
+        assert_eq!(token.as_deref(), Some(expected));
+    }
+}
+
+async fn a_retried_write_waits_for_the_write_that_has_taken_its_place(database: &TestDatabase) {
+    let store = database.open().await;
+    let ids = accept_all(&store, (0..3).map(|_| NewCall { chain: Some(1), ..call() })).await;
+    send(&store, ids[0], State::Failed).await;
+    store.retry(vec![ids[0]], |_| None).await.unwrap();
+    assert_eq!(state(&store, ids[0]).await, State::Blocked);
+
+    send(&store, ids[1], State::Succeeded).await;
+    assert_eq!((state(&store, ids[0]).await, state(&store, ids[2]).await), (State::Waiting, State::Blocked));
+}
+
+async fn resuming_a_line_with_a_problem_makes_its_calls_due(database: &TestDatabase) {
+    let store = database.open().await;
+    let id = accept(&store, call()).await;
+    let line = claim(&store).await[0];
+    begin(&store, id).await.put_back(SECOND).await.unwrap();
+    let pause = Pause { problem: "CREDENTIAL_REJECTED", detail: String::new(), lasts: SECOND, turn_in: None };
+    store.release(line, Some(pause)).await.unwrap();
+
+    assert_eq!(store.resume(|_| true).await, Ok(1));
+    assert_eq!(claim(&store).await, [line]);
+    assert_eq!(ready(&store, line, 9).await, Some(vec![id]));
+}

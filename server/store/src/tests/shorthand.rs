@@ -1,0 +1,88 @@
+//! Short forms of the store's operations. They panic if the operation fails.
+
+use std::sync::Arc;
+
+use super::*;
+
+pub const SECOND: Duration = Duration::from_secs(1);
+
+/// A write that is not safe to repeat, with no key, chain or callback.
+pub fn call() -> NewCall {
+    let (labels, account, receiver, demand, head, body, token) = Default::default();
+    NewCall {
+        labels,
+        lane: 0,
+        account,
+        receiver,
+        demand,
+        chain: None,
+        is_repeatable: false,
+        head,
+        body,
+        token,
+    }
+}
+
+pub fn call_of(team: &str) -> NewCall {
+    NewCall { labels: LineLabels { team: team.to_owned(), ..LineLabels::default() }, ..call() }
+}
+
+pub fn with_key(key: &str, call: NewCall) -> NewCall {
+    NewCall { head: Head { idempotency_key: Some(key.to_owned()), ..call.head }, ..call }
+}
+
+pub fn all_calls() -> Filter {
+    Filter { lines: Arc::new(|_| true), states: State::ALL.to_vec(), since: 0 }
+}
+
+pub async fn accept(store: &Store, call: NewCall) -> CallId {
+    match store.accept(call).await.unwrap() {
+        Acceptance::Stored(id, _) => id,
+        other => panic!("the call was not stored: {other:?}"),
+    }
+}
+
+pub async fn accept_all(store: &Store, calls: impl IntoIterator<Item = NewCall>) -> Vec<CallId> {
+    let accepts = join_all(calls.into_iter().map(|call| accept(store, call)));
+    in_one_transaction(store, accepts).await
+}
+
+pub async fn load(store: &Store, id: CallId) -> Attempt {
+    store.load(id).await.unwrap().expect("the call waits").attempt
+}
+
+pub async fn begin(store: &Store, id: CallId) -> Attempt {
+    let mut attempt = load(store, id).await;
+    assert!(attempt.begin().await.unwrap());
+    attempt
+}
+
+/// Makes one attempt that ends in `state`.
+pub async fn send(store: &Store, id: CallId, state: State) {
+    begin(store, id).await.finish(state, &Outcome::default(), b"response").await.unwrap();
+}
+
+pub async fn record(store: &Store, id: CallId) -> Record {
+    store.records(vec![id]).await.unwrap().pop().expect("the call is stored")
+}
+
+pub async fn state(store: &Store, id: CallId) -> State {
+    record(store, id).await.state
+}
+
+pub async fn line_of(store: &Store, id: CallId) -> Line {
+    record(store, id).await.position.line
+}
+
+/// Claims all lines that are due.
+pub async fn claim(store: &Store) -> Vec<LineId> {
+    store.claim(usize::MAX, |_| true).await.unwrap().iter().map(|line| line.id).collect()
+}
+
+pub async fn ready(store: &Store, line: LineId, max: usize) -> Option<Vec<CallId>> {
+    store.ready(line, max).await.unwrap().map(|calls| calls.iter().map(|call| call.id).collect())
+}
+
+pub async fn execute(store: &Store, sql: &'static str) {
+    store.writer.write(move |change| change.database.define(sql)).await.unwrap();
+}
