@@ -93,13 +93,13 @@ impl<'a> Change<'a> {
         Change { database, shared, now, attempts: None, deltas: BTreeMap::new(), chains: BTreeSet::new() }
     }
 
-    /// Reads the calls with these ids. An entry is `None` if there is no such call.
-    pub fn calls(&mut self, ids: &[CallId]) -> Result<Vec<Option<CallRow>>> {
-        let runs = ids.iter().map(|id| values![id.seq, id.nonce]).collect();
+    /// Reads the calls with these ids that exist. Each is returned once, because saving a row twice would count its change twice.
+    pub fn calls(&mut self, ids: &[CallId]) -> Result<Vec<CallRow>> {
+        let runs = BTreeSet::from_iter(ids).into_iter().map(|id| values![id.seq, id.nonce]).collect();
         let found = self
             .database
             .look_up(select_calls!("FROM tollgate_calls WHERE seq = $1 AND nonce = $2"), runs)?;
-        Ok(found.into_iter().map(|mut row| row.as_mut().map(CallRow::read)).collect())
+        Ok(found.into_iter().flatten().map(|mut row| CallRow::read(&mut row)).collect())
     }
 
     pub fn select(&mut self, sql: &'static str, values: Vec<Value>) -> Result<Vec<CallRow>> {

@@ -19,7 +19,7 @@ impl Store {
     ) -> Result<u64> {
         let retry = move |change: &mut Change<'_>| {
             let is_retried = |call: &CallRow| call.state.is_dead() || call.state == State::Cancelled;
-            let calls: Vec<_> = change.calls(&ids)?.into_iter().flatten().filter(is_retried).collect();
+            let calls: Vec<_> = change.calls(&ids)?.into_iter().filter(is_retried).collect();
             let lines = lines::by_id(change.database, change.shared, calls.iter().map(|call| call.line))?;
             for call in &calls {
                 if let Some(token) = lines.get(&call.line).and_then(|line| new_token(&line.labels)) {
@@ -46,7 +46,7 @@ impl Store {
             let is_cancelled = |call: &CallRow| {
                 call.state.is_dead() || matches!(call.state, State::Waiting | State::Blocked)
             };
-            let calls: Vec<_> = change.calls(&ids)?.into_iter().flatten().filter(is_cancelled).collect();
+            let calls: Vec<_> = change.calls(&ids)?.into_iter().filter(is_cancelled).collect();
             let lines = lines::by_id(change.database, change.shared, calls.iter().map(|call| call.line))?;
             for call in &calls {
                 // The caller may hand over the call again, unless the vendor may have performed it. A restored copy cannot know that.

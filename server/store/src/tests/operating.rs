@@ -4,6 +4,7 @@ use super::*;
 
 on_both_databases!(
     a_retry_can_replace_the_token,
+    a_call_that_is_named_twice_is_changed_once,
     a_retried_write_waits_for_the_write_that_has_taken_its_place,
     resuming_a_line_with_a_problem_makes_its_calls_due,
 );
@@ -19,6 +20,15 @@ async fn a_retry_can_replace_the_token(database: &TestDatabase) {
         let (_, _, token) = store.load(id).await.unwrap().unwrap().request.unwrap();
         assert_eq!(token.as_deref(), Some(expected));
     }
+}
+
+async fn a_call_that_is_named_twice_is_changed_once(database: &TestDatabase) {
+    let store = database.open().await;
+    let id = accept_all(&store, [call(), call()]).await[0];
+    assert_eq!(store.cancel(vec![id, id]).await, Ok(1));
+    assert_eq!(line_of(&store, id).await.counts[State::Waiting], 1);
+    assert_eq!(store.retry(vec![id, id], |_| None).await, Ok(1));
+    assert_eq!(line_of(&store, id).await.counts[State::Waiting], 2);
 }
 
 async fn a_retried_write_waits_for_the_write_that_has_taken_its_place(database: &TestDatabase) {
