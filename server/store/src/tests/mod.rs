@@ -3,7 +3,8 @@
 //! `cargo test` runs the SQLite half, and reports the PostgreSQL half as ignored. `server/store/test-postgres` starts a server and
 //! runs that half. To use another server, set `TOLLGATE_TEST_POSTGRES` to a URL whose user may create databases.
 //!
-//! Time stands still in all tests, until a test moves it.
+//! The [`model`] test covers the states of calls, and crashes. The other files cover what the model leaves out, such as bounds, pages
+//! and restores. Time stands still in all tests, until a test moves it.
 
 /// Declares a test for each database from each `async fn(&TestDatabase)`. A function that is not listed causes a warning.
 macro_rules! on_both_databases {
@@ -31,6 +32,7 @@ mod callbacks;
 mod database;
 mod finding;
 mod lines;
+mod model;
 mod opening;
 mod operating;
 mod shorthand;

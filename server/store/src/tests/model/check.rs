@@ -1,0 +1,135 @@
+//! Compares everything that the store shows with the model.
+
+use std::collections::BTreeMap;
+
+use super::{
+    expected::Call,
+    run::{Proxy, Run},
+    steps::LineName,
+};
+use crate::tests::*;
+
+#[derive(Debug, PartialEq)]
+struct CallView {
+    line: LineName,
+    state: State,
+    tries: u32,
+    accepted_at: Millis,
+    finished_at: Option<Millis>,
+    expires_at: Option<Millis>,
+    reason: Option<String>,
+    callback: CallbackState,
+}
+
+#[derive(Debug, PartialEq)]
+struct LineView {
+    counts: Counts,
+    oldest_open_at: Option<Millis>,
+    is_paused: bool,
+    has_problem: bool,
+}
+
+impl Run<'_> {
+    /// If no proxy runs, the check after the next start covers this step too.
+    pub async fn check(&self) {
+        let Some(Proxy { store, .. }) = self.proxies.values().next() else { return };
+        self.check_calls(store).await;
+        self.check_totals(store).await;
+        let lines = store.lines().await.unwrap();
+        self.check_lines(&lines);
+        for proxy in self.proxies.values() {
+            for (line, _) in &lines {
+                self.check_ready_calls(proxy, line).await;
+            }
+        }
+    }
+
+    /// Asks for every call that was ever accepted, so a lost call fails this check, and so does a call that should be erased.
+    async fn check_calls(&self, store: &Store) {
+        let records = store.records(self.ids.clone()).await.unwrap();
+        let stored: BTreeMap<_, _> =
+            records.iter().map(|it| (self.number(it.id), CallView::stored(it))).collect();
+        assert!(stored.keys().eq(self.model.calls.keys()), "the store has the calls {:?}", stored.keys());
+        for (number, call) in &self.model.calls {
+            assert_eq!(stored[number], CallView::expected(call), "call {number}");
+        }
+    }
+
+    fn check_lines(&self, lines: &[(Line, Option<Millis>)]) {
+        let stored = lines.iter().map(|(line, oldest_open_at)| {
+            let (is_paused, has_problem) = (!line.hold.is_empty(), !line.problem.is_empty());
+            (
+                LineName::of(line),
+                LineView { counts: line.counts, oldest_open_at: *oldest_open_at, is_paused, has_problem },
+            )
+        });
+        let expected = self.model.lines.iter().map(|(name, line)| {
+            let calls = || self.model.calls.values().filter(|call| call.request.line == *name);
+            let mut counts = Counts::default();
+            calls().for_each(|call| counts[call.state] += 1);
+            let oldest_open_at =
+                calls().filter(|call| call.state.is_open()).map(|call| call.accepted_at).min();
+            (
+                *name,
+                LineView { counts, oldest_open_at, is_paused: line.is_paused, has_problem: line.has_problem },
+            )
+        });
+        assert_eq!(BTreeMap::from_iter(stored), BTreeMap::from_iter(expected));
+    }
+
+    /// Only the owner of a line gets its calls, and it gets the due calls in the order of their acceptance.
+    async fn check_ready_calls(&self, proxy: &Proxy, line: &Line) {
+        let name = LineName::of(line);
+        let may_send = self.model.lines[&name].owner == Some(proxy.run) && !self.model.lines[&name].is_paused;
+        let stored = ready(&proxy.store, line.id, self.ids.len()).await;
+        let stored = stored.map(|ids| ids.into_iter().map(|id| self.number(id)).collect());
+        assert_eq!(stored, may_send.then(|| self.model.due_calls(name, self.model.now)), "ready in {name:?}");
+    }
+
+    /// The store's API shows neither rows that were left behind nor the exact use of its bounds, so this reads the tables.
+    async fn check_totals(&self, store: &Store) {
+        let select = "SELECT (SELECT COUNT(*) FROM tollgate_calls), (SELECT COUNT(*) FROM tollgate_requests),
+            (SELECT COUNT(*) FROM tollgate_results), (SELECT CAST(SUM(calls) AS BIGINT) FROM tollgate_teams),
+            (SELECT CAST(SUM(bytes) AS BIGINT) FROM tollgate_teams), (SELECT CAST(SUM(request_bytes) AS BIGINT) FROM tollgate_calls),
+            (SELECT SUM(length(outcome) + length(body)) FROM tollgate_results)";
+        let mut row =
+            store.reader.read(move |database, _| database.query_one(select, Vec::new())).await.unwrap();
+        let [calls, requests, results, open, bytes, request_bytes, result_bytes] =
+            [(); 7].map(|()| row.integer() as u64);
+        let (stored, expected_open) = (self.model.calls.len() as u64, self.model.open_calls(|_| true));
+        assert_eq!((calls, requests, results, open), (stored, stored, stored - expected_open, expected_open));
+        assert_eq!(bytes, request_bytes + result_bytes, "the bytes of all teams");
+
+        let results = self.model.calls.values().filter_map(|call| call.result.as_ref());
+        let pending = results.filter(|result| result.callback_at.is_some()).count();
+        assert_eq!(store.pending_callbacks().await, Ok(pending as u64), "pending callbacks");
+    }
+}
+
+impl CallView {
+    fn stored(record: &Record) -> CallView {
+        CallView {
+            line: LineName::of(&record.position.line),
+            state: record.state,
+            tries: record.tries,
+            accepted_at: record.accepted_at,
+            finished_at: record.finished_at,
+            expires_at: record.expires_at,
+            reason: record.outcome.as_ref().map(|outcome| outcome.reason.clone()),
+            callback: record.callback,
+        }
+    }
+
+    fn expected(call: &Call) -> CallView {
+        CallView {
+            line: call.request.line,
+            state: call.state,
+            tries: call.tries,
+            accepted_at: call.accepted_at,
+            finished_at: call.result.as_ref().map(|result| result.finished_at),
+            expires_at: call.result.as_ref().map(|result| result.expires_at),
+            reason: call.result.as_ref().map(|result| result.reason.clone()),
+            callback: call.callback,
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! The model: the store's rules, without SQL, batches or stored counts.
+//!
+//! Calls, tasks and runs of a proxy are numbered from 0 in the order in which they appear.
+
+use std::collections::BTreeMap;
+
+use super::steps::{LineName, Request};
+use crate::tests::*;
+
+/// The bounds on unfinished calls are low enough to be reached.
+pub const CALLS_MAX: u64 = 10;
+pub const TEAM_CALLS_MAX: u64 = 6;
+
+#[derive(Default)]
+pub struct Model {
+    pub now: Millis,
+    /// The calls that have not been erased.
+    pub calls: BTreeMap<usize, Call>,
+    pub lines: BTreeMap<LineName, LineState>,
+    pub tasks: Vec<Task>,
+    accepted: usize,
+    /// The last heartbeat of each run of a proxy that counts as alive.
+    seen_at_by_run: BTreeMap<usize, Millis>,
+}
+
+pub struct Call {
+    /// The key is `None` once it is free for another call.
+    pub request: Request,
+    pub state: State,
+    pub accepted_at: Millis,
+    pub due_at: Millis,
+    /// Grows with each attempt and each retry, which makes all earlier tasks stale.
+    pub version: u64,
+    /// The task that may end the last attempt.
+    holder: Option<usize>,
+    pub tries: u32,
+    pub result: Option<CallResult>,
+    pub callback: CallbackState,
+}
+
+pub struct CallResult {
+    pub reason: String,
+    pub finished_at: Millis,
+    pub expires_at: Millis,
+    /// When the callback is due, if it is pending.
+    pub callback_at: Option<Millis>,
+    pub deliveries: u32,
+}
+
+#[derive(Default)]
+pub struct LineState {
+    pub owner: Option<usize>,
+    pub is_paused: bool,
+    pub has_problem: bool,
+    pub paused_until: Millis,
+}
+
+/// The model of an [`Attempt`].
+pub struct Task {
+    pub call: usize,
+    pub run: usize,
+    pub is_begun: bool,
+    version: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Answer {
+    Stored(usize),
+    Repeated(usize),
+    KeyReused(usize),
+    Full(Bound),
+}
+
+/// Calls and their attempts.
+impl Model {
+    pub fn accept(&mut self, request: Request) -> Answer {
+        let team = request.line.team;
+        let has_key = |call: &Call| call.request.key == request.key && call.request.line.team == team;
+        match self.calls.iter().find(|(_, call)| request.key.is_some() && has_key(call)) {
+            Some((number, call)) if call.request.body == request.body => return Answer::Repeated(*number),
+            Some((number, _)) => return Answer::KeyReused(*number),
+            None if self.open_calls(|_| true) >= CALLS_MAX => return Answer::Full(Bound::Calls(CALLS_MAX)),
+            None if self.open_calls(|line| line.team == team) >= TEAM_CALLS_MAX => {
+                return Answer::Full(Bound::TeamCalls(TEAM_CALLS_MAX));
+            }
+            None => {}
+        }
+        let is_paused = self.lines.iter().any(|(name, line)| name.team == team && line.is_paused);
+        self.lines.entry(request.line).or_insert(LineState { is_paused, ..LineState::default() });
+        self.calls.insert(self.accepted, Call::new(request, self.now, 0));
+        self.accepted += 1;
+        Answer::Stored(self.accepted - 1)
+    }
+
+    /// Adds a task if the call waits.
+    pub fn load(&mut self, number: usize, run: usize) -> Option<&Call> {
+        let call = self.calls.get(&number).filter(|call| call.state == State::Waiting)?;
+        self.tasks.push(Task { call: number, run, is_begun: false, version: call.version });
+        Some(call)
+    }
+
+    pub fn begin(&mut self, number: usize) -> bool {
+        let task = &mut self.tasks[number];
+        let Some(call) = self.calls.get_mut(&task.call) else { return false };
+        task.is_begun = call.waits_for(task) && !self.lines[&call.request.line].is_paused;
+        if task.is_begun {
+            (call.state, call.version, call.holder) = (State::Sending, call.version + 1, Some(number));
+        }
+        task.is_begun
+    }
+
+    pub fn put_back(&mut self, number: usize, delay: Duration, tries: u32) {
+        let task = &mut self.tasks[number];
+        if let Some(call) = self.calls.get_mut(&task.call) {
+            let is_sending = call.holder == Some(number) && call.state == State::Sending;
+            let applies = if task.is_begun { is_sending } else { call.waits_for(task) };
+            if applies {
+                (call.state, call.holder, call.tries) = (State::Waiting, None, tries);
+                (call.due_at, task.version) = (self.now + millis(delay), call.version);
+            }
+        }
+        task.is_begun = false;
+    }
+
+    /// A task's result also counts after its call was recovered, unless the call has since been retried, cancelled or sent again.
+    pub fn finish(&mut self, number: usize, state: State, reason: &str, tries: u32) {
+        let task = &self.tasks[number];
+        let Some(call) = self.calls.get_mut(&task.call) else { return };
+        let is_held = call.holder == Some(number) && call.state != State::Cancelled;
+        let applies = if task.is_begun { is_held } else { call.waits_for(task) };
+        if applies {
+            (call.holder, call.tries) = (None, tries);
+            call.end(state, reason, self.now);
+        }
+    }
+
+    /// Applies the rules that hold after every operation.
+    pub fn settle(&mut self) {
+        for number in self.calls.keys().copied().collect::<Vec<_>>() {
+            let chain = self.calls[&number].request.chain;
+            let is_first = |call: &Call| matches!(call.state, State::Waiting | State::Sending);
+            let has_first =
+                chain.is_some() && self.calls.values().any(|it| it.request.chain == chain && is_first(it));
+            if let Some(call) =
+                self.calls.get_mut(&number).filter(|it| it.state == State::Blocked && !has_first)
+            {
+                call.state = State::Waiting;
+            }
+        }
+        self.lines.retain(|name, line| {
+            let calls = || self.calls.values().filter(|call| call.request.line == *name);
+            if !calls().any(|call| call.state.is_open()) {
+                (line.has_problem, line.paused_until) = (false, 0);
+            }
+            calls().next().is_some()
+        });
+    }
+
+    pub fn state(&self, number: usize) -> Option<State> {
+        self.calls.get(&number).map(|call| call.state)
+    }
+
+    pub fn open_calls(&self, is_selected: impl Fn(LineName) -> bool) -> u64 {
+        self.calls.values().filter(|call| call.state.is_open() && is_selected(call.request.line)).count()
+            as u64
+    }
+}
+
+/// The changes that people make.
+impl Model {
+    pub fn retry(&mut self, number: usize) -> bool {
+        let Some(call) = self.calls.get_mut(&number) else { return false };
+        let is_retried = matches!(call.state, State::Failed | State::Unknown | State::Cancelled);
+        if is_retried {
+            *call = Call::new(call.request, call.accepted_at, call.version + 1);
+        }
+        is_retried
+    }
+
+    pub fn cancel(&mut self, number: usize) -> bool {
+        let Some(call) = self.calls.get_mut(&number) else { return false };
+        if matches!(call.state, State::Sending | State::Succeeded | State::Cancelled) {
+            return false;
+        }
+        if call.state != State::Unknown {
+            call.request.key = None;
+        }
+        call.end(State::Cancelled, "CANCELLED", self.now);
+        true
+    }
+
+    pub fn pause(&mut self, team: &str) -> u64 {
+        let paused = self.open_calls(|name| name.team == team && !self.lines[&name].is_paused);
+        self.lines
+            .iter_mut()
+            .filter(|(name, _)| name.team == team)
+            .for_each(|(_, line)| line.is_paused = true);
+        paused
+    }
+
+    pub fn resume(&mut self, team: &str) -> u64 {
+        let resumed = self.open_calls(|name| {
+            name.team == team && (self.lines[&name].is_paused || self.lines[&name].has_problem)
+        });
+        for (name, line) in self.lines.iter_mut().filter(|(name, _)| name.team == team) {
+            (line.is_paused, line.paused_until) = (false, 0);
+            let calls = self.calls.values_mut().filter(|call| call.request.line == *name);
+            calls
+                .filter(|call| line.has_problem && call.state == State::Waiting)
+                .for_each(|call| call.due_at = 0);
+        }
+        resumed
+    }
+}
+
+/// Lines and callbacks.
+impl Model {
+    /// The waiting calls of a line that are due at `time`, in their order.
+    pub fn due_calls(&self, line: LineName, time: Millis) -> Vec<usize> {
+        let is_due =
+            |call: &Call| call.request.line == line && call.state == State::Waiting && call.due_at <= time;
+        self.calls.iter().filter(|(_, call)| is_due(call)).map(|(number, _)| *number).collect()
+    }
+
+    /// The lines that are open to a claim by `run`, and have a call that is due at `time`.
+    pub fn claimable(&self, run: usize, time: Millis) -> Vec<LineName> {
+        let is_free = |line: &LineState| {
+            line.owner.is_none_or(|owner| owner == run) && !line.is_paused && line.paused_until <= self.now
+        };
+        let free = self.lines.iter().filter(|(_, line)| is_free(line)).map(|(name, _)| *name);
+        free.filter(|name| !self.due_calls(*name, time).is_empty()).collect()
+    }
+
+    pub fn release(&mut self, name: LineName, run: usize, pause: Option<Duration>) {
+        let Some(line) = self.lines.get_mut(&name).filter(|line| line.owner == Some(run)) else { return };
+        line.owner = None;
+        if let Some(pause) = pause {
+            (line.has_problem, line.paused_until) = (true, self.now + millis(pause));
+        }
+    }
+
+    /// Returns the number of earlier deliveries for each call whose callback was due.
+    pub fn claim_callbacks(&mut self, lease: Duration) -> BTreeMap<usize, u32> {
+        let mut claimed = BTreeMap::new();
+        for (number, call) in &mut self.calls {
+            if let Some(result) =
+                call.result.as_mut().filter(|it| it.callback_at.is_some_and(|at| at <= self.now))
+            {
+                claimed.insert(*number, result.deliveries);
+                (result.callback_at, result.deliveries) =
+                    (Some(self.now + millis(lease)), result.deliveries + 1);
+            }
+        }
+        claimed
+    }
+
+    pub fn record_delivery(&mut self, number: usize, finished_at: Millis, delivery: Delivery) {
+        let Some(call) = self.calls.get_mut(&number) else { return };
+        let Some(result) = &mut call.result else { return };
+        if result.finished_at == finished_at && result.callback_at.is_some() {
+            (call.callback, result.callback_at) = match delivery {
+                Delivery::Delivered => (CallbackState::Delivered, None),
+                Delivery::RetryIn(delay) => (CallbackState::Pending, Some(self.now + millis(delay))),
+                Delivery::Abandoned => (CallbackState::Failed, None),
+            };
+        }
+    }
+}
+
+/// Upkeep.
+impl Model {
+    pub fn erase(&mut self) {
+        let has_expired = |result: &CallResult| result.expires_at <= self.now && result.callback_at.is_none();
+        self.calls.retain(|_, call| !call.result.as_ref().is_some_and(has_expired));
+    }
+
+    /// A proxy is dead after ten silent seconds. If all proxies have been silent for five, each gets five more.
+    pub fn heartbeat(&mut self, run: usize) {
+        if self.seen_at_by_run.values().all(|seen_at| *seen_at < self.now - 5_000) {
+            self.seen_at_by_run.values_mut().for_each(|seen_at| *seen_at = self.now - 5_000);
+        }
+        self.seen_at_by_run.insert(run, self.now);
+        self.seen_at_by_run.retain(|_, seen_at| *seen_at >= self.now - 10_000);
+        self.recover();
+    }
+
+    /// Takes a run for dead at once, because it has left or its successor has started.
+    pub fn forget(&mut self, run: usize) {
+        self.seen_at_by_run.remove(&run);
+        self.recover();
+    }
+
+    fn recover(&mut self) {
+        let is_dead = |run: usize| !self.seen_at_by_run.contains_key(&run);
+        self.lines.values_mut().for_each(|line| line.owner = line.owner.filter(|run| !is_dead(*run)));
+        for call in self.calls.values_mut() {
+            if call.state == State::Sending && call.holder.is_some_and(|task| is_dead(self.tasks[task].run)) {
+                if call.request.is_repeatable {
+                    call.state = State::Waiting;
+                } else {
+                    call.end(State::Unknown, "OUTCOME_UNKNOWN", self.now);
+                }
+            }
+        }
+    }
+}
+
+impl Call {
+    /// The call is blocked until [`Model::settle`] finds that no other call of its chain goes first.
+    fn new(request: Request, accepted_at: Millis, version: u64) -> Call {
+        Call {
+            request,
+            state: State::Blocked,
+            accepted_at,
+            due_at: 0,
+            version,
+            holder: None,
+            tries: 0,
+            result: None,
+            callback: if request.has_callback { CallbackState::Pending } else { CallbackState::None },
+        }
+    }
+
+    fn waits_for(&self, task: &Task) -> bool {
+        self.state == State::Waiting && self.version == task.version
+    }
+
+    fn end(&mut self, state: State, reason: &str, now: Millis) {
+        let is_dead_letter = matches!(state, State::Failed | State::Unknown);
+        self.state = state;
+        self.result = Some(CallResult {
+            reason: reason.to_owned(),
+            finished_at: now,
+            expires_at: now + millis(if is_dead_letter { KEEP_DEAD_LETTERS } else { KEEP_RESULTS }),
+            callback_at: self.request.has_callback.then_some(now),
+            deliveries: 0,
+        });
+        if self.request.has_callback {
+            self.callback = CallbackState::Pending;
+        }
+    }
+}

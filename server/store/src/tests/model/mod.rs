@@ -1,0 +1,43 @@
+//! Runs random operations, failed commits and crashes against a store and against a model in memory.
+//!
+//! [`steps`] draws the operations, [`run`] applies each to both sides and compares their answers, and [`check`] then compares
+//! everything that can be read. The model is in [`expected`]. SQLite has one proxy at a time, and PostgreSQL has two.
+//!
+//! The store's clock is the test's, so a failure repeats with the same `PROPTEST_RNG_SEED`. Proptest prints the shortest list of
+//! steps that it can find. `PROPTEST_CASES` sets the number of runs.
+
+mod check;
+mod expected;
+mod run;
+mod steps;
+
+use proptest::{collection::vec, prelude::*};
+
+use self::{run::Run, steps::Step};
+use super::TestDatabase;
+
+const STEPS_MAX: usize = 120;
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn the_store_on_sqlite_agrees_with_its_model(steps in vec(steps::any_step(), 1..STEPS_MAX)) {
+        run_all(TestDatabase::sqlite(), steps);
+    }
+
+    #[test]
+    #[ignore = "needs PostgreSQL: run server/store/test-postgres"]
+    fn the_store_on_postgres_agrees_with_its_model(steps in vec(steps::any_step(), 1..STEPS_MAX)) {
+        run_all(TestDatabase::postgres(), steps);
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn run_all(database: TestDatabase, steps: Vec<Step>) {
+    let mut run = Run::new(&database);
+    for step in steps {
+        run.apply(step).await;
+    }
+    run.drain().await;
+}

@@ -1,0 +1,151 @@
+//! The random steps of a run. Teams, lanes, keys and chains are few, so that calls often meet.
+
+use proptest::{collection::vec, option, prelude::*, sample::select};
+
+use crate::{Delivery, State, tests::*};
+
+pub const TEAMS: [&str; 2] = ["sales", "support"];
+pub const RECEIVER: &str = "hooks";
+
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// The proxy that acts. It starts first if it is not running.
+    pub proxy: usize,
+    pub operation: Operation,
+    /// Whether the database refuses the operation's commit. Claims ignore this.
+    pub commit_fails: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum Operation {
+    /// Accepts the calls in one transaction.
+    Accept(Vec<Request>),
+    /// Loads a call for a new task, which does not begin yet.
+    Load(Pick),
+    /// Loads a call and begins its attempt.
+    Send(Pick),
+    Begin(Pick),
+    PutBack(Pick, Duration),
+    Finish(Pick, State),
+    Claim,
+    /// Releases a line, which may then pause for a problem.
+    Release(Pick, Option<Duration>),
+    Retry(Vec<Pick>),
+    Cancel(Vec<Pick>),
+    Pause(&'static str),
+    Resume(&'static str),
+    ClaimCallbacks(Duration),
+    RecordDelivery(Pick, Delivery),
+    /// Lets time pass, in which no proxy sends a heartbeat.
+    Wait(Duration),
+    /// Sends a heartbeat every three seconds, this many times, while any other proxy is silent.
+    Heartbeats(u32),
+    Erase,
+    Leave,
+    Crash,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Request {
+    pub line: LineName,
+    pub chain: Option<i64>,
+    pub key: Option<u8>,
+    pub body: u8,
+    pub is_repeatable: bool,
+    pub has_callback: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LineName {
+    pub team: &'static str,
+    pub lane: i64,
+}
+
+/// Chooses among the calls, tasks, lines or callbacks that exist when the step runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Pick(usize);
+
+impl Pick {
+    pub fn among<T>(self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        let items: Vec<_> = items.into_iter().collect();
+        let at = self.0.checked_rem(items.len())?;
+        items.into_iter().nth(at)
+    }
+
+    /// Chooses a number below `count`. Three picks in four choose only among the numbers that `suit` the operation.
+    pub fn preferring(self, count: usize, suits: impl Fn(usize) -> bool) -> Option<usize> {
+        self.among((0..count).filter(|number| self.0 >= 75 || suits(*number)))
+    }
+}
+
+impl Request {
+    pub fn to_call(self) -> NewCall {
+        let call = NewCall {
+            lane: self.line.lane,
+            // The store returns the demand with the line, which lets the test find the line's name.
+            demand: self.line.lane.to_string(),
+            chain: self.chain,
+            body: vec![self.body].into(),
+            is_repeatable: self.is_repeatable,
+            receiver: self.has_callback.then(|| RECEIVER.to_owned()),
+            ..call_of(self.line.team)
+        };
+        match self.key {
+            Some(key) => with_key(&key.to_string(), call),
+            None => call,
+        }
+    }
+}
+
+impl LineName {
+    pub fn of(line: &Line) -> LineName {
+        let team = TEAMS.into_iter().find(|team| *team == line.labels.team).unwrap();
+        LineName { team, lane: line.demand.parse().unwrap() }
+    }
+}
+
+pub fn any_step() -> impl Strategy<Value = Step> {
+    (0..2_usize, any_operation(), prop::bool::weighted(0.05))
+        .prop_map(|(proxy, operation, commit_fails)| Step { proxy, operation, commit_fails })
+}
+
+fn any_operation() -> impl Strategy<Value = Operation> {
+    let pick = || (0..100_usize).prop_map(Pick);
+    let duration = || select(vec![Duration::ZERO, SECOND, 6 * SECOND, KEEP_RESULTS, KEEP_DEAD_LETTERS]);
+    let ending = select(vec![State::Succeeded, State::Failed, State::Unknown]);
+    let delivery = select(vec![Delivery::Delivered, Delivery::RetryIn(SECOND), Delivery::Abandoned]);
+    prop_oneof![
+        8 => vec(any_request(), 1..4).prop_map(Operation::Accept),
+        3 => pick().prop_map(Operation::Load),
+        12 => pick().prop_map(Operation::Send),
+        4 => pick().prop_map(Operation::Begin),
+        4 => (pick(), duration()).prop_map(|(task, delay)| Operation::PutBack(task, delay)),
+        8 => (pick(), ending).prop_map(|(task, state)| Operation::Finish(task, state)),
+        4 => Just(Operation::Claim),
+        3 => (pick(), option::of(duration())).prop_map(|(line, pause)| Operation::Release(line, pause)),
+        4 => vec(pick(), 1..3).prop_map(Operation::Retry),
+        3 => vec(pick(), 1..3).prop_map(Operation::Cancel),
+        1 => select(&TEAMS[..]).prop_map(Operation::Pause),
+        3 => select(&TEAMS[..]).prop_map(Operation::Resume),
+        2 => duration().prop_map(Operation::ClaimCallbacks),
+        2 => (pick(), delivery).prop_map(|(callback, delivery)| Operation::RecordDelivery(callback, delivery)),
+        3 => duration().prop_map(Operation::Wait),
+        3 => (1..6_u32).prop_map(Operation::Heartbeats),
+        3 => Just(Operation::Erase),
+        1 => Just(Operation::Leave),
+        3 => Just(Operation::Crash),
+    ]
+}
+
+fn any_request() -> impl Strategy<Value = Request> {
+    let line = (select(&TEAMS[..]), 0..2_i64).prop_map(|(team, lane)| LineName { team, lane });
+    (line, option::of(1..3_i64), option::of(0..2_u8), 0..2_u8, prop::bool::weighted(0.3), any::<bool>())
+        .prop_map(|(line, chain, key, body, is_repeatable, has_callback)| Request {
+            line,
+            chain,
+            key,
+            body,
+            is_repeatable,
+            has_callback,
+        })
+}
