@@ -19,18 +19,27 @@ use super::TestDatabase;
 const STEPS_MAX: usize = 120;
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(config(24))]
 
     #[test]
     fn the_store_on_sqlite_agrees_with_its_model(steps in vec(steps::any_step(), 1..STEPS_MAX)) {
         run_all(TestDatabase::sqlite(), steps);
     }
+}
+
+// A run takes about four times as long with PostgreSQL.
+proptest! {
+    #![proptest_config(config(8))]
 
     #[test]
     #[ignore = "needs PostgreSQL: run server/store/test-postgres"]
     fn the_store_on_postgres_agrees_with_its_model(steps in vec(steps::any_step(), 1..STEPS_MAX)) {
         run_all(TestDatabase::postgres(), steps);
     }
+}
+
+fn config(cases: u32) -> ProptestConfig {
+    ProptestConfig { cases, max_shrink_iters: 300, failure_persistence: None, ..ProptestConfig::default() }
 }
 
 #[tokio::main(flavor = "current_thread")]
