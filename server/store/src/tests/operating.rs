@@ -6,6 +6,7 @@ on_both_databases!(
     a_retry_can_replace_the_token,
     a_call_that_is_named_twice_is_changed_once,
     a_retried_write_waits_for_the_write_that_has_taken_its_place,
+    a_pause_also_holds_new_lanes_with_the_same_labels,
     resuming_a_line_with_a_problem_makes_its_calls_due,
 );
 
@@ -40,6 +41,16 @@ async fn a_retried_write_waits_for_the_write_that_has_taken_its_place(database: 
 
     send(&store, ids[1], State::Succeeded).await;
     assert_eq!((state(&store, ids[0]).await, state(&store, ids[2]).await), (State::Waiting, State::Blocked));
+}
+
+async fn a_pause_also_holds_new_lanes_with_the_same_labels(database: &TestDatabase) {
+    let store = database.open().await;
+    let ids = accept_all(&store, ["sales", "support"].map(call_of)).await;
+    assert_eq!(store.pause(|labels| labels.team == "sales").await, Ok(1));
+    let later = accept(&store, NewCall { lane: 1, ..call_of("sales") }).await;
+
+    assert_eq!(line_of(&store, later).await.hold, "PAUSED");
+    assert_eq!(claim(&store).await, [line_of(&store, ids[1]).await.id]);
 }
 
 async fn resuming_a_line_with_a_problem_makes_its_calls_due(database: &TestDatabase) {
