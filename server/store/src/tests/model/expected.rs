@@ -99,12 +99,13 @@ impl Model {
         Some(call)
     }
 
-    pub fn begin(&mut self, number: usize) -> bool {
+    pub fn begin(&mut self, number: usize, tries: u32) -> bool {
         let task = &mut self.tasks[number];
         let Some(call) = self.calls.get_mut(&task.call) else { return false };
         task.is_begun = call.waits_for(task) && !self.lines[&call.request.line].is_paused;
         if task.is_begun {
             (call.state, call.version, call.holder) = (State::Sending, call.version + 1, Some(number));
+            call.tries = tries;
         }
         task.is_begun
     }

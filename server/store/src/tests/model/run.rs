@@ -229,7 +229,8 @@ impl Run<'_> {
             if is_begun && !self.model.calls[&number].request.is_repeatable {
                 assert_eq!(self.maybe_sent.insert(self.ids[number], task), None, "a write was sent twice");
             }
-            assert_eq!(is_begun, self.model.begin(task), "whether call {number} may be sent");
+            let expected = self.model.begin(task, attempt.tries);
+            assert_eq!(is_begun, expected, "whether call {number} may be sent");
         } else {
             self.model.tasks[task].is_begun = true;
         }
