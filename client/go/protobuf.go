@@ -16,10 +16,12 @@ import (
 
 // The protobuf wire types.
 const (
-	varint    = 0
-	fixed64   = 1
-	delimited = 2
-	fixed32   = 5
+	varint     = 0
+	fixed64    = 1
+	delimited  = 2
+	beginGroup = 3
+	endGroup   = 4
+	fixed32    = 5
 )
 
 // enums lists the value names of each enum type, indexed by protobuf number.
@@ -39,7 +41,9 @@ var spanType = reflect.TypeFor[span]()
 
 type taggedField struct {
 	number uint64
-	index  int
+	// tag is the field's number and wire type, as they precede its value.
+	tag   uint64
+	index int
 	// isText is set if the Go struct stores this protobuf integer field as a decimal string.
 	isText bool
 	names  []string
@@ -55,11 +59,27 @@ func fieldsOf(message reflect.Type) []taggedField {
 	for _, field := range reflect.VisibleFields(message) {
 		number, option, _ := strings.Cut(field.Tag.Get("pb"), ",")
 		if number, err := strconv.ParseUint(number, 10, 32); err == nil {
-			fields = append(fields, taggedField{number, field.Index[0], option == "text", enums[field.Type]})
+			isText, names, wireType := option == "text", enums[field.Type], uint64(varint)
+			if !isText && names == nil {
+				wireType = wireTypeOf(field.Type)
+			}
+			fields = append(fields, taggedField{number, number<<3 | wireType, field.Index[0], isText, names})
 		}
 	}
 	taggedFields.Store(message, fields)
 	return fields
+}
+
+func wireTypeOf(value reflect.Type) uint64 {
+	switch value.Kind() {
+	case reflect.Pointer, reflect.Slice:
+		return wireTypeOf(value.Elem())
+	case reflect.Bool, reflect.Int, reflect.Int64, reflect.Uint64:
+		if value != spanType {
+			return varint
+		}
+	}
+	return delimited
 }
 
 func appendMessage(to []byte, message reflect.Value) []byte {

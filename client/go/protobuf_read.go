@@ -3,6 +3,7 @@ package tollgate
 import (
 	"encoding/binary"
 	"errors"
+	"math"
 	"reflect"
 	"slices"
 	"strconv"
@@ -11,18 +12,20 @@ import (
 
 var errProtobuf = errors.New("the message is not valid protobuf")
 
+// readMessage skips unknown fields. As in the official codec, a field with a known number but another wire type is unknown.
 func readMessage(from []byte, message reflect.Value) error {
 	fields := fieldsOf(message.Type())
-	return eachField(from, func(number, value uint64, content []byte) error {
+	return eachField(from, func(tag, value uint64, content []byte) error {
 		for _, field := range fields {
-			if field.number != number {
+			if field.tag != tag {
 				continue
 			}
 			target := message.Field(field.index)
 			switch {
 			case field.names != nil:
-				if value < uint64(len(field.names)) {
-					target.SetString(field.names[value])
+				target.SetZero()
+				if number := uint32(value); number < uint32(len(field.names)) {
+					target.SetString(field.names[number])
 				}
 			case field.isText:
 				target.SetString(strconv.FormatUint(value, 10))
@@ -34,8 +37,9 @@ func readMessage(from []byte, message reflect.Value) error {
 	})
 }
 
-// eachField calls do for each field of a message, with the field number and either its varint value or its bytes.
-func eachField(from []byte, do func(number, value uint64, content []byte) error) error {
+// eachField calls do for each field of a message, with its tag and either its varint value or its bytes. It skips groups.
+func eachField(from []byte, do func(tag, value uint64, content []byte) error) error {
+	openGroups := 0
 	for len(from) > 0 {
 		tag, size := binary.Uvarint(from)
 		if size <= 0 {
@@ -48,7 +52,11 @@ func eachField(from []byte, do func(number, value uint64, content []byte) error)
 			length = 8
 		case fixed32:
 			length = 4
-		default:
+		case beginGroup:
+			openGroups++
+		case endGroup:
+			openGroups--
+		case varint, delimited:
 			if value, size = binary.Uvarint(from); size <= 0 {
 				return errProtobuf
 			}
@@ -56,15 +64,23 @@ func eachField(from []byte, do func(number, value uint64, content []byte) error)
 			if tag&7 == delimited {
 				length = value
 			}
+		default:
+			return errProtobuf
 		}
-		if length > uint64(len(from)) {
+		if length > uint64(len(from)) || openGroups < 0 {
 			return errProtobuf
 		}
 		var content []byte
 		content, from = from[:length], from[length:]
-		if err := do(tag>>3, value, content); err != nil {
+		if openGroups > 0 {
+			continue
+		}
+		if err := do(tag, value, content); err != nil {
 			return err
 		}
+	}
+	if openGroups > 0 {
+		return errProtobuf
 	}
 	return nil
 }
@@ -80,14 +96,7 @@ func readValue(target reflect.Value, value uint64, content []byte) error {
 		target.SetBool(value != 0)
 	case reflect.Int, reflect.Int64:
 		if target.Type() == spanType {
-			return eachField(content, func(number, value uint64, _ []byte) error {
-				unit := int64(time.Second)
-				if number == 2 {
-					unit = 1
-				}
-				target.SetInt(target.Int() + int64(value)*unit)
-				return nil
-			})
+			return readSpan(target, content)
 		}
 		target.SetInt(int64(value))
 	case reflect.Uint64:
@@ -111,14 +120,42 @@ func readValue(target reflect.Value, value uint64, content []byte) error {
 			target.Set(reflect.MakeMap(target.Type()))
 		}
 		key, element := reflect.New(target.Type().Key()).Elem(), reflect.New(target.Type().Elem()).Elem()
-		err := eachField(content, func(number, value uint64, content []byte) error {
-			if number == 1 {
+		err := eachField(content, func(tag, value uint64, content []byte) error {
+			switch tag {
+			case 1<<3 | wireTypeOf(key.Type()):
 				return readValue(key, value, content)
+			case 2<<3 | wireTypeOf(element.Type()):
+				return readValue(element, value, content)
 			}
-			return readValue(element, value, content)
+			return nil
 		})
 		target.SetMapIndex(key, element)
 		return err
 	}
 	return nil
+}
+
+// readSpan reads a google.protobuf.Duration. Beyond the 292 years of a time.Duration, the result is the nearest value.
+func readSpan(target reflect.Value, content []byte) error {
+	var seconds, nanos int64
+	err := eachField(content, func(tag, value uint64, _ []byte) error {
+		switch tag {
+		case 1<<3 | varint:
+			seconds = int64(value)
+		case 2<<3 | varint:
+			nanos = int64(int32(value))
+		}
+		return nil
+	})
+	whole := seconds * int64(time.Second)
+	total := whole + nanos
+	switch fits := whole/int64(time.Second) == seconds && (total < whole) == (nanos < 0); {
+	case fits:
+		target.SetInt(total)
+	case seconds < 0:
+		target.SetInt(math.MinInt64)
+	default:
+		target.SetInt(math.MaxInt64)
+	}
+	return err
 }
