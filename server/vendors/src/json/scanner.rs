@@ -124,6 +124,9 @@ impl Scanner {
         self.state = if last == b'"' { State::BetweenValues } else { State::AfterBackslash };
         if last == b'"' && self.skipped == 0 {
             match (mem::take(&mut self.expects_name), self.path.last_mut()) {
+                (true, Some(Step::Field(name))) if self.token.contains(&b'\\') => {
+                    *name = unescaped(&self.token).unwrap_or_default();
+                }
                 (true, Some(Step::Field(name))) => {
                     name.clear();
                     name.push_str(&String::from_utf8_lossy(&self.token));
@@ -161,12 +164,7 @@ impl Found<'_> {
     /// The value of a string, a number or a boolean. A long string is cut.
     pub fn scalar(&self) -> Option<serde_json::Value> {
         match self {
-            Found::Text { start, .. } => {
-                // The cut may have split an escape, or a pair of escapes for one character.
-                let ends = (start.len().saturating_sub(12)..=start.len()).rev();
-                ends.map(|end| format!("\"{}\"", String::from_utf8_lossy(&start[..end])))
-                    .find_map(|quoted| serde_json::from_str(&quoted).ok())
-            }
+            Found::Text { start, .. } => unescaped(start).map(serde_json::Value::String),
             Found::Literal(b"null") | Found::Container { .. } => None,
             Found::Literal(literal) => serde_json::from_slice(literal).ok(),
         }
@@ -181,4 +179,14 @@ impl Found<'_> {
                 | Found::Container { is_empty: true }
         )
     }
+}
+
+/// The text for the start of a JSON string, which is given without quotes.
+fn unescaped(start: &[u8]) -> Option<String> {
+    // The cut may have split a character, an escape, or a pair of escapes for one character.
+    let last = start.utf8_chunks().last().filter(|_| start.len() == TOKEN_BYTES_MAX);
+    let length = start.len() - last.map_or(0, |chunk| chunk.invalid().len());
+    let ends = (length.saturating_sub(12)..=length).rev();
+    ends.map(|end| format!("\"{}\"", String::from_utf8_lossy(&start[..end])))
+        .find_map(|quoted| serde_json::from_str(&quoted).ok())
 }

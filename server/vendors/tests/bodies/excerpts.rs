@@ -75,3 +75,24 @@ fn only_results_with_a_value_are_counted() {
     reader.feed(json!(results.map(|data| json!({"data": data}))).to_string().as_bytes());
     assert_eq!(reader.count(), 3);
 }
+
+#[test]
+fn a_name_may_have_escapes() {
+    let found = pieces(|| wanting(&"/é~1a".parse().unwrap()), r#"{"\u00e9\/a": 1}"#);
+    assert_eq!(found, [Piece::Excerpt(json!({"é/a": 1}))]);
+}
+
+#[test]
+fn a_long_string_is_cut_between_characters() {
+    let body = json!({"a": "€".repeat(200)}).to_string();
+    let found = pieces(|| wanting(&"/a".parse().unwrap()), &body);
+    assert_eq!(found, [Piece::Excerpt(json!({"a": "€".repeat(170)}))]);
+}
+
+#[test]
+fn a_list_of_more_than_ten_items_keeps_its_order() {
+    let (at, list) = ("/*".parse().unwrap(), Value::from_iter(0..12));
+    let found = pieces(|| wanting(&at), &list.to_string());
+    let [Piece::Excerpt(excerpt)] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(at.select(excerpt), at.select(&list));
+}
