@@ -9,6 +9,8 @@ const LINE_BYTES_MAX: usize = 200;
 pub struct FormModel {
     /// The name of the model's field.
     field: Option<String>,
+    /// The first line that begins with `--`. Other such lines are part of a value.
+    boundary: Option<Vec<u8>>,
     line: Vec<u8>,
     section: Section,
     model: Option<String>,
@@ -27,7 +29,7 @@ impl FormModel {
     pub fn new(form: &RequestForm) -> FormModel {
         let field =
             form.model_at.as_ref().map(|pointer| pointer.to_string().trim_start_matches('/').to_owned());
-        FormModel { field, line: Vec::new(), section: Section::OtherValue, model: None }
+        FormModel { field, boundary: None, line: Vec::new(), section: Section::OtherValue, model: None }
     }
 
     /// Reads the next bytes.
@@ -48,9 +50,11 @@ impl FormModel {
 
     fn end_line(&mut self) {
         let line = self.line.trim_ascii();
+        let is_boundary =
+            line.starts_with(b"--") && line.starts_with(self.boundary.get_or_insert_with(|| line.to_vec()));
         let names_model = || self.field.is_some() && field_name(line) == self.field.as_deref();
         self.section = match self.section {
-            _ if line.starts_with(b"--") => Section::Headers,
+            _ if is_boundary => Section::Headers,
             Section::Headers if line.is_empty() => Section::OtherValue,
             Section::Headers if names_model() => Section::HeadersOfModel,
             Section::HeadersOfModel if line.is_empty() => Section::Model,

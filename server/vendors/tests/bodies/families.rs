@@ -52,6 +52,16 @@ fn a_form_may_name_its_fields_without_quotes() {
     assert_eq!(reader.finish().as_deref(), Some("whisper-1"));
 }
 
+#[test]
+fn a_file_that_looks_like_a_form_does_not_name_the_model() {
+    let mut reader =
+        FormModel::new(&Presets::embedded().get("openai").unwrap().usage.as_ref().unwrap().request);
+    reader.feed(b"--b\r\nContent-Disposition: form-data; name=model\r\n\r\nwhisper-1\r\n");
+    reader.feed(b"--b\r\nContent-Disposition: form-data; name=file\r\n\r\n");
+    reader.feed(b"--other\r\nContent-Disposition: form-data; name=model\r\n\r\nwrong\r\n--b--\r\n");
+    assert_eq!(reader.finish().as_deref(), Some("whisper-1"));
+}
+
 proptest! {
     #[test]
     fn every_model_gives_a_valid_name(model in r"(ft:)?[a./*:_-]{0,6}(-2024)?|\PC{0,300}") {
