@@ -182,7 +182,9 @@ fn amount<'w>(words: &'w [&'w str]) -> Result<(u64, &'w [&'w str]), String> {
         _ => (1, rest),
     };
     let amount = match digits.split_once('.') {
-        Some((whole, fraction)) if factor > 1 && fraction.len() < 3 => {
+        Some((whole, fraction))
+            if factor > 1 && fraction.len() < 3 && whole.bytes().all(|byte| byte.is_ascii_digit()) =>
+        {
             let scale = 10_u64.pow(fraction.len() as u32);
             number(&format!("{whole}{fraction}"))?.checked_mul(factor / scale)
         }
@@ -199,7 +201,10 @@ fn number(word: &str) -> Result<u64, String> {
     let groups: Vec<_> = word.split(|character: char| !character.is_ascii_digit()).collect();
     let digits = groups.concat();
     let is_grouped = !word.starts_with('0') && groups[1..].iter().all(|group| group.len() == 3);
-    if groups.len() > 1 && !is_grouped {
+    // In `1,000.500` and `1 000,500`, the last separator is a decimal mark.
+    let separators: Vec<_> = word.chars().filter(|character| !character.is_ascii_digit()).collect();
+    let has_fraction = matches!(&separators[..], [.., before, last @ ('.' | ',')] if before != last);
+    if groups.len() > 1 && !is_grouped || has_fraction {
         return Err(
             "must have whole numbers, such as 100000 or 100,000; for 2.5 a second, write 5/2s".to_owned()
         );
@@ -308,6 +313,13 @@ mod tests {
                 let message = text.parse::<ShortLimit>().unwrap_err();
                 assert!(message.contains(problem), "{text}: {message}");
             }
+        }
+    }
+
+    #[test]
+    fn a_decimal_mark_is_not_taken_for_a_separator_of_thousands() {
+        for text in ["1,000.500/s", "1.000,500/s", "1 000,500/s", "1,00.5k/s", "1/1,000.500s"] {
+            assert!(text.parse::<ShortLimit>().unwrap_err().contains("whole numbers"), "{text}");
         }
     }
 
