@@ -20,7 +20,11 @@ pub struct Events {
 impl Events {
     pub fn feed(&mut self, mut data: &[u8], excerpts: &mut Excerpts) {
         while !data.is_empty() {
-            self.is_plain_json |= self.line_start.is_empty() && data.starts_with(b"{");
+            if !self.is_plain_json && self.line_start.is_empty() && data.starts_with(b"{") {
+                // The error may have cut an event short, so end that event as an empty line does.
+                self.end_line(excerpts);
+                self.is_plain_json = true;
+            }
             if self.is_plain_json {
                 return self.scanner.feed(data, excerpts);
             }

@@ -96,3 +96,9 @@ fn a_list_of_more_than_ten_items_keeps_its_order() {
     let [Piece::Excerpt(excerpt)] = &found[..] else { panic!("{found:?}") };
     assert_eq!(at.select(excerpt), at.select(&list));
 }
+
+#[test]
+fn a_plain_error_is_read_after_an_event_that_was_cut_short() {
+    let found = pieces(|| wanting(&"/error".parse().unwrap()), "data: {\"text\": \"cut\n{\"error\": 429}");
+    assert_eq!(found, [Piece::Excerpt(json!({"error": 429}))]);
+}
