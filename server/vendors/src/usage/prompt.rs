@@ -172,9 +172,13 @@ impl PromptReader {
     }
 
     /// Reads the next bytes.
-    pub fn feed(&mut self, data: &[u8]) {
+    pub fn feed(&mut self, mut data: &[u8]) {
         self.bytes += data.len() as u64;
-        self.first_byte = self.first_byte.or_else(|| data.iter().copied().find(u8::is_ascii_graphic));
+        if self.first_byte.is_none() {
+            // Skip white space and a byte order mark.
+            data = &data[data.iter().position(u8::is_ascii_graphic).unwrap_or(data.len())..];
+            self.first_byte = data.first().copied();
+        }
         if matches!(self.first_byte, Some(b'{' | b'[')) {
             self.scanner.feed(data, &mut self.measure);
         }

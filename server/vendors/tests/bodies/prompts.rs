@@ -81,3 +81,8 @@ fn a_generated_image_and_encrypted_reasoning_do_not_count_as_text() {
         assert!(prompt("openai", &json!({"input": [item]})).first_guess() < 3_000);
     }
 }
+
+#[test]
+fn a_byte_order_mark_does_not_count() {
+    assert_eq!(measured("openai", "\u{feff}[1]".as_bytes()), measured("openai", b"[1]"));
+}
