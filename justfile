@@ -164,9 +164,14 @@ properties SEED=`date +%s`:
         cargo test --workspace --lib --test counters --test restore --test garbage --test history \
         --test bodies --test reading --test routes
 
+# Fuzzes each parser for five minutes, or as you say (`just fuzz 60 json go`); needs a C++ compiler and Go
+fuzz *ARGS:
+    tests/fuzz/run {{ ARGS }}
+
 # Runs the checks that are too slow for every change: use it before a release and after changes to the core
 nightly:
     just properties
+    just fuzz
     just simulate --seeds 30000 --keep-going
     just seeded-bugs --afresh --seeds 10000
     just torture 30

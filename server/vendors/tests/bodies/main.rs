@@ -5,6 +5,8 @@
 mod batches;
 mod excerpts;
 mod families;
+#[path = "../../../../tests/fuzz/checks/mod.rs"]
+mod fuzz_checks;
 mod prompts;
 mod usage;
 

@@ -1,0 +1,67 @@
+//! The proxy's link scanner changes only links, and the same links however the JSON is spelt or split.
+
+#![allow(clippy::unwrap_used, reason = "a check that cannot go on fails")]
+
+use std::sync::{Arc, LazyLock};
+
+use serde_json::Value;
+use tollgate_vendors::preset::Presets;
+
+use super::{
+    Coding, Links, Rewriter,
+    input::{however_split, stretched},
+};
+
+/// No string of a body of this size is too long for a link, in either spelling.
+const COMPARED_BYTES_MAX: usize = 8 << 10;
+
+/// Zendesk's preset names the field `url`.
+static LINKS: LazyLock<Links> = LazyLock::new(|| {
+    let preset = Presets::embedded().get("zendesk").cloned().map(Arc::new);
+    Links::new(&"http://v.example".parse().unwrap(), "http://proxy/v", preset)
+});
+
+pub fn check(input: &[u8]) {
+    let body = stretched(input);
+    let output = however_split(&body, rewrite);
+    assert_eq!(Rewriter::whole(LINKS.clone(), &body).as_ref().unwrap_or(&body), &output);
+
+    let Ok(document) = serde_json::from_slice::<Value>(&body) else { return };
+    let rewritten: Value = serde_json::from_slice(&output).expect("the output is JSON");
+    let links = changed_links(&document, &rewritten);
+    if body.len() <= COMPARED_BYTES_MAX {
+        let plain = document.to_string();
+        let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).ok();
+        // A number at the edge of the range may not survive being written and read.
+        let Some(before) = parse(plain.as_bytes()) else { return };
+        let after = parse(&rewrite(&[plain.as_bytes()])).unwrap();
+        assert_eq!(links, changed_links(&before, &after), "as serde_json spells it: {plain}");
+    }
+}
+
+fn rewrite(chunks: &[&[u8]]) -> Vec<u8> {
+    let mut rewriter = Rewriter::new(LINKS.clone(), Coding::Identity);
+    let mut output: Vec<_> = chunks.iter().map(|chunk| rewriter.feed(chunk).unwrap()).collect();
+    output.push(rewriter.finish().unwrap());
+    output.concat()
+}
+
+/// Asserts that the documents differ only in rewritten links, and returns those links.
+fn changed_links(before: &Value, after: &Value) -> Vec<String> {
+    match (before, after) {
+        (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
+            before.iter().zip(after).flat_map(|(before, after)| changed_links(before, after)).collect()
+        }
+        (Value::Object(before), Value::Object(after)) if before.keys().eq(after.keys()) => {
+            before.iter().flat_map(|(name, value)| changed_links(value, &after[name])).collect()
+        }
+        (Value::String(before), Value::String(after)) if before != after => {
+            assert_eq!(LINKS.absolute(before).as_ref(), Some(after));
+            vec![before.clone()]
+        }
+        _ => {
+            assert_eq!(before, after);
+            Vec::new()
+        }
+    }
+}

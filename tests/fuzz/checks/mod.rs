@@ -1,0 +1,28 @@
+//! The checks of the fuzz targets. Each takes any bytes, and panics if a parser reads them wrongly.
+//!
+//! `tests/fuzz/run` fuzzes them. The `bodies` test of `server/vendors` also runs them on their seeds, so every build compiles and
+//! lints them. The proxy's tests do that for `links.rs`.
+
+pub mod events;
+pub mod input;
+pub mod json;
+pub mod multipart;
+pub mod routes;
+pub mod short_limits;
+pub mod toml;
+
+#[test]
+fn the_checks_pass_on_their_seeds() {
+    let run = |target: &str, check: fn(&[u8])| {
+        let seeds = format!("{}/../../tests/fuzz/seeds/{target}", env!("CARGO_MANIFEST_DIR"));
+        for seed in std::fs::read_dir(seeds).unwrap() {
+            check(&std::fs::read(seed.unwrap().path()).unwrap());
+        }
+    };
+    run("events", events::check);
+    run("json", json::check);
+    run("multipart", multipart::check);
+    run("routes", routes::check);
+    run("short_limits", short_limits::check);
+    run("toml", toml::check);
+}

@@ -1,0 +1,85 @@
+//! The streaming readers of batches and forms agree with a reader that has the whole body, and with the writer of a form.
+
+use tollgate_vendors::{
+    batch::{BatchFormat, PartResponse},
+    body::{BodyReader, Piece, Wanted},
+    preset::BODY_BYTES_MAX,
+    usage::{FormModel, RequestForm},
+};
+
+use super::input::{however_split, stretched};
+
+const BOUNDARY: &str = "--7d3f";
+
+pub fn check(input: &[u8]) {
+    let body = stretched(input);
+    let pieces = however_split(&body, |chunks| {
+        let mut reader = BodyReader::new(Wanted { batch: Some(BatchFormat::default()), ..Wanted::default() });
+        chunks.iter().flat_map(|chunk| reader.feed(chunk)).collect::<Vec<_>>()
+    });
+    if body.starts_with(b"--") {
+        assert_eq!(pieces, responses(&body));
+    }
+    for request in BatchFormat::default().requests(&body) {
+        assert!(request.path.starts_with('/') && !request.path.contains('?'), "{request:?}");
+    }
+    however_split(&body, model);
+    check_upload(&body);
+}
+
+/// A form names its model, whatever its file contains, and whichever of the two comes first.
+fn check_upload(file: &[u8]) {
+    if file.windows(BOUNDARY.len()).any(|window| window == BOUNDARY.as_bytes()) {
+        return;
+    }
+    let part = |name: &str, value: &[u8]| {
+        let head = format!("{BOUNDARY}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
+        [head.as_bytes(), value, b"\r\n"].concat()
+    };
+    let mut parts = [part("model", b"small"), part("file", file)];
+    parts.rotate_left(file.len() % 2);
+    let form = [parts.concat(), format!("{BOUNDARY}--\r\n").into_bytes()].concat();
+    assert_eq!(model(&[&form]).as_deref(), Some("small"));
+}
+
+fn model(chunks: &[&[u8]]) -> Option<String> {
+    let mut reader =
+        FormModel::new(&RequestForm { model_at: "/model".parse().ok(), ..RequestForm::default() });
+    chunks.iter().for_each(|chunk| reader.feed(chunk));
+    reader.finish()
+}
+
+/// The responses between the lines that begin with `--`.
+fn responses(body: &[u8]) -> Vec<Piece> {
+    let lines = body.split_inclusive(|byte| *byte == b'\n');
+    let lines: Vec<_> = lines.map(|line| &line[..line.len().min(BODY_BYTES_MAX)]).collect();
+    let mut parts: Vec<_> = lines.split(|line| line.starts_with(b"--")).collect();
+    // No boundary ends the last part.
+    parts.pop();
+    parts.into_iter().filter_map(response).map(Piece::Part).collect()
+}
+
+fn response(part: &[&[u8]]) -> Option<PartResponse> {
+    let is_blank = |line: &&[u8]| line.trim_ascii().is_empty();
+    let (part_headers, rest) = part.split_at(part.iter().position(is_blank)?);
+    let (status_line, rest) = rest[rest.iter().position(|line| !is_blank(line))?..].split_first()?;
+    let mut sections = rest.splitn(2, is_blank);
+    let id = headers(part_headers).filter(|(name, _)| name.eq_ignore_ascii_case("content-id")).last();
+    let id = id.as_ref().map(|(_, id)| id.trim_matches(['<', '>']));
+    Some(PartResponse {
+        id: id.map(|id| id.strip_prefix("response-").unwrap_or(id).to_owned()),
+        status: text(status_line).strip_prefix("HTTP/")?.split_whitespace().nth(1)?.parse().ok()?,
+        headers: headers(sections.next()?).take(32).collect(),
+        body: sections.next().unwrap_or_default().concat().into_iter().take(BODY_BYTES_MAX).collect(),
+    })
+}
+
+fn headers(lines: &[&[u8]]) -> impl Iterator<Item = (String, String)> {
+    lines.iter().filter_map(|line| {
+        text(line).split_once(':').map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
+    })
+}
+
+fn text(line: &[u8]) -> String {
+    String::from_utf8_lossy(line.trim_ascii()).into_owned()
+}

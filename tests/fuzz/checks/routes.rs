@@ -1,0 +1,99 @@
+//! A route's pattern matches the paths that a backtracking matcher accepts, in each of their spellings. The input is a pattern and
+//! a path, on a line each. Templates, origins and pointers read back as they are written.
+
+use std::{fmt::Display, str::FromStr};
+
+use http::Method;
+use tollgate_definitions::toml_reader::{Reader, Section, parse};
+use tollgate_vendors::{
+    Pointer,
+    route::{self, OriginPattern, PathPattern, Routes, Template},
+    usage::ModelPattern,
+};
+
+pub fn check(input: &[u8]) {
+    let Some((pattern, path)) = str::from_utf8(input).ok().and_then(|text| text.split_once('\n')) else {
+        return;
+    };
+    let path = path.trim_end_matches('\n');
+    assert!(pattern.parse::<Template>().ok().is_none_or(|template| template.to_string() == pattern));
+    check_round_trip::<Pointer>(pattern);
+    check_round_trip::<ModelPattern>(pattern);
+    if let Some(origins) = check_round_trip::<OriginPattern>(pattern).filter(OriginPattern::has_tenant)
+        && let Ok(origin) = origins.of(path)
+    {
+        assert_eq!(origin.to_string(), origins.to_string().replace(route::TENANT, path));
+        assert_eq!(origin.host().split('.').next(), Some(path));
+    }
+    if pattern.parse::<PathPattern>().is_ok() {
+        check_matching(pattern, path);
+    }
+}
+
+fn check_round_trip<T: FromStr + Display + PartialEq>(text: &str) -> Option<T> {
+    let value: T = text.parse().ok()?;
+    assert!(value.to_string().parse().is_ok_and(|again: T| again == value), "{text} is written as {value}");
+    Some(value)
+}
+
+fn check_matching(pattern: &str, path: &str) {
+    let routes = routes(pattern);
+    let is_found = |path: &str| routes.find(&Method::GET, path, "").operation.is_some();
+    let wanted = normalised(decoded(pattern).split(['/', '\\']).map(str::to_owned));
+    // An encoded separator may be a separator, or a part of its segment.
+    let tolerant = normalised(decoded(path).split(['/', '\\']).map(str::to_owned));
+    let strict = normalised(path.split('/').map(decoded));
+    let expected = matches(&wanted, &tolerant) || matches(&wanted, &strict);
+    assert_eq!(is_found(path), expected);
+    for spelling in [path.to_ascii_uppercase(), path.replace('/', "//./"), format!("/x/%2e%2E/{path}/;a=b")] {
+        assert_eq!(is_found(&spelling), expected, "{spelling}");
+    }
+}
+
+fn routes(pattern: &str) -> Routes {
+    let text = format!("[[route]]\noperation = \"found\"\npath = {}", toml::Value::from(pattern));
+    let (table, mut reader) = (parse(&text, "").unwrap(), Reader::new(&text));
+    route::read(&mut reader, &mut Section::root(&table))
+}
+
+fn matches(pattern: &[String], path: &[String]) -> bool {
+    match (pattern, path) {
+        ([any, rest @ ..], _) if any == "**" => {
+            (0..=path.len()).any(|skipped| matches(rest, &path[skipped..]))
+        }
+        ([wanted, rest @ ..], [segment, path @ ..]) => {
+            let fits = match wanted.split_once('*') {
+                Some((start, end)) => segment.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
+                None => wanted.starts_with('{') || wanted == segment,
+            };
+            fits && matches(rest, path)
+        }
+        _ => pattern.is_empty() && path.is_empty(),
+    }
+}
+
+fn normalised(segments: impl Iterator<Item = String>) -> Vec<String> {
+    let mut kept = Vec::new();
+    for segment in segments {
+        match segment[..segment.find(';').unwrap_or(segment.len())].trim() {
+            "" | "." => {}
+            ".." => drop(kept.pop()),
+            name => kept.push(name.to_ascii_lowercase()),
+        }
+    }
+    kept
+}
+
+fn decoded(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        match part.split_at_checked(2).filter(|(hex, _)| hex.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+            Some((hex, rest)) => {
+                bytes.extend([u8::from_str_radix(hex, 16).unwrap()].into_iter().chain(rest.bytes()))
+            }
+            None => bytes.extend(format!("%{part}").bytes()),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
