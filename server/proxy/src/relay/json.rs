@@ -82,7 +82,7 @@ struct LinkScanner {
     links: Links,
     is_in_string: bool,
     is_escaped: bool,
-    /// The JSON string that is being read or was read last, with its quotes, up to `HELD_BYTES_MAX` bytes.
+    /// The JSON string that is being read or was read last, with its quotes. Empty if it is too long.
     string: Vec<u8>,
     /// The current string may be a link, so it is withheld from the output until it ends.
     is_held: bool,
@@ -132,7 +132,8 @@ impl LinkScanner {
                         || (self.field == Field::Link && self.in_page & 1 == 1);
                     self.is_in_string = true;
                     self.string.clear();
-                    self.append(b"\"", &mut out);
+                    self.string.push(byte);
+                    out.extend((!self.is_held).then_some(byte));
                     continue;
                 }
                 b':' => self.field = field(&self.links, &self.string),
@@ -171,10 +172,11 @@ impl LinkScanner {
     }
 
     fn append(&mut self, part: &[u8], out: &mut Vec<u8>) {
-        if self.string.len() + part.len() <= HELD_BYTES_MAX {
+        if !self.string.is_empty() && self.string.len() + part.len() <= HELD_BYTES_MAX {
             self.string.extend(part);
         } else {
             out.extend(self.finish());
+            self.string.clear();
         }
         if !self.is_held {
             out.extend(part);
@@ -187,14 +189,17 @@ impl LinkScanner {
     }
 }
 
-/// Classifies a JSON field by its `name`, which includes the quotes.
-fn field(links: &Links, name: &[u8]) -> Field {
+/// Classifies a JSON field by its name, which is given as a JSON string.
+fn field(links: &Links, quoted: &[u8]) -> Field {
+    let unescaped = quoted.contains(&b'\\').then(|| serde_json::from_slice::<String>(quoted).ok()).flatten();
+    let plain = quoted.get(1..quoted.len().saturating_sub(1)).unwrap_or_default();
+    let name = unescaped.as_ref().map_or(plain, String::as_bytes);
     let last = name.rsplit(|byte| *byte == b'.').next().unwrap_or_default();
-    let letters = || last.iter().filter(|byte| !b"\"_".contains(byte)).map(u8::to_ascii_lowercase);
+    let letters = || last.iter().filter(|byte| **byte != b'_').map(u8::to_ascii_lowercase);
     let is_in = |names: &str| names.split(' ').any(|known| known.bytes().eq(letters()));
     match () {
         () if is_in(PAGE_FIELDS) => Field::Page,
-        () if links.is_named(name.get(1..name.len().saturating_sub(1)).unwrap_or_default()) => Field::Named,
+        () if links.is_named(name) => Field::Named,
         () if is_in(LINK_FIELDS) => Field::Link,
         () => Field::Other,
     }

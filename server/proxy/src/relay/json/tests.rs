@@ -2,6 +2,11 @@ use proptest::prelude::*;
 
 use super::{super::links::tests::links, *};
 
+#[path = "../../../../../tests/fuzz/checks/links.rs"]
+mod fuzz_check;
+#[path = "../../../../../tests/fuzz/checks/input.rs"]
+mod input;
+
 /// `$` is a link that changes, and `%` is one that stays.
 const PAGES: [&str; 7] = [
     r#"{"results": [{"url": "%", "note": "\"next\": \"%\""}], "paging": {"next": {"after": "7", "link": "$"}}}"#,
@@ -50,6 +55,26 @@ async fn links_to_pages_change_however_the_answer_is_cut() {
 fn a_string_too_long_for_a_link_passes() {
     let page = format!(r#"{{"next": "https://api.example.com/{}"}}"#, "x".repeat(2 * HELD_BYTES_MAX));
     assert_eq!(streamed(Coding::Identity, page.as_bytes(), 1_000), page.as_bytes());
+}
+
+#[test]
+fn a_name_that_is_too_long_is_not_judged_by_its_start() {
+    let page = format!(r#"{{"next{}": "https://api.example.com/"}}"#, "x".repeat(2 * HELD_BYTES_MAX));
+    let mut scanner = LinkScanner::new(links());
+    let (start, rest) = page.as_bytes().split_at(r#"{"next"#.len());
+    assert!([scanner.feed(start), scanner.feed(rest)].concat() == page.as_bytes());
+}
+
+#[test]
+fn a_name_may_have_escapes() {
+    let rewritten =
+        Rewriter::whole(links(), br#"{"\u0040odata\u002enextLink": "https://api.example.com/x"}"#);
+    assert_eq!(rewritten.unwrap(), br#"{"\u0040odata\u002enextLink": "http://proxy/v/a/x"}"#);
+}
+
+#[test]
+fn the_fuzz_check_passes_on_its_seed() {
+    fuzz_check::check(include_bytes!("../../../../../tests/fuzz/seeds/json/links"));
 }
 
 #[test]
