@@ -7,7 +7,7 @@ export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_DEBUG=0 CFL
 export CARGO_PROFILE_DEV_CODEGEN_UNITS=2 CARGO_PROFILE_DEV_BUILD_OVERRIDE_CODEGEN_UNITS=2
 # All Go code uses the race detector, so that the standard library is compiled only once.
 export GOFLAGS=-race
-export PATH=$PATH:$PWD/target/tools/bin PYTEST_ADDOPTS=-rs
+export PATH=$PATH:$PWD/target/tools/bin PYTEST_ADDOPTS="-rs --durations=10"
 
 # Clippy replaces the compiler, because `cargo clippy` would read all dependencies a second time.
 compile_with_clippy() {
@@ -112,6 +112,7 @@ lint_other_languages() {
   has go version || return 0
   lint_go tools/bench/field
   lint_go tools/bench/deferred
+  tests/fuzz/run --lint
 }
 
 lint_scripts() {

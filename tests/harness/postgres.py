@@ -54,7 +54,9 @@ class Postgres(ExitStack):
         command = [str(self.programs / "postgres"), "-D", "data", "-p", str(self.port), "-k", str(self.directory)]
         command += [f"--{setting}" for setting in self.settings]
         with (self.directory / "log").open("ab") as log:
-            self.process = subprocess.Popen(command, env={**os.environ, **self.environment}, stdout=log, stderr=log, **self._options)
+            self.process = subprocess.Popen(
+                command, env={**os.environ, **self.environment}, stdout=log, stderr=log, **self._options
+            )
         ready = [str(self.programs / "pg_isready"), "--quiet", f"--dbname={self.url()}"]
         assert eventually(lambda: subprocess.run(ready).returncode == 0), (self.directory / "log").read_text()
 
