@@ -124,12 +124,15 @@ impl Scanner {
         self.state = if last == b'"' { State::BetweenValues } else { State::AfterBackslash };
         if last == b'"' && self.skipped == 0 {
             match (mem::take(&mut self.expects_name), self.path.last_mut()) {
-                (true, Some(Step::Field(name))) if self.token.contains(&b'\\') => {
-                    *name = unescaped(&self.token).unwrap_or_default();
-                }
                 (true, Some(Step::Field(name))) => {
                     name.clear();
                     name.push_str(&String::from_utf8_lossy(&self.token));
+                    // A name that is cut or invalid keeps its escapes, so that it cannot pass for a shorter name.
+                    if name.contains('\\')
+                        && let Ok(decoded) = serde_json::from_str(&format!("\"{name}\""))
+                    {
+                        *name = decoded;
+                    }
                 }
                 _ => visitor.found(&self.path, Found::Text { start: &self.token, bytes: self.token_bytes }),
             }

@@ -9,8 +9,9 @@ const LINE_BYTES_MAX: usize = 200;
 pub struct FormModel {
     /// The name of the model's field.
     field: Option<String>,
-    /// The first line that begins with `--`. Other such lines are part of a value.
-    boundary: Option<Vec<u8>>,
+    /// The line that begins the first field. Until that field is named, any line with `--` may be it, because a preamble may come first.
+    boundary: Vec<u8>,
+    has_field: bool,
     line: Vec<u8>,
     section: Section,
     model: Option<String>,
@@ -29,7 +30,14 @@ impl FormModel {
     pub fn new(form: &RequestForm) -> FormModel {
         let field =
             form.model_at.as_ref().map(|pointer| pointer.to_string().trim_start_matches('/').to_owned());
-        FormModel { field, boundary: None, line: Vec::new(), section: Section::OtherValue, model: None }
+        FormModel {
+            field,
+            boundary: Vec::new(),
+            has_field: false,
+            line: Vec::new(),
+            section: Section::OtherValue,
+            model: None,
+        }
     }
 
     /// Reads the next bytes.
@@ -50,8 +58,11 @@ impl FormModel {
 
     fn end_line(&mut self) {
         let line = self.line.trim_ascii();
-        let is_boundary =
-            line.starts_with(b"--") && line.starts_with(self.boundary.get_or_insert_with(|| line.to_vec()));
+        if !self.has_field && line.starts_with(b"--") {
+            self.boundary = line.to_vec();
+        }
+        let is_boundary = line.starts_with(b"--") && line.starts_with(&self.boundary);
+        self.has_field |= matches!(self.section, Section::Headers) && field_name(line).is_some();
         let names_model = || self.field.is_some() && field_name(line) == self.field.as_deref();
         self.section = match self.section {
             _ if is_boundary => Section::Headers,

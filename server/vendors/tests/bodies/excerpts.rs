@@ -83,6 +83,12 @@ fn a_name_may_have_escapes() {
 }
 
 #[test]
+fn a_name_with_half_a_character_is_not_read_as_a_shorter_name() {
+    let found = pieces(|| wanting(&"/a".parse().unwrap()), r#"{"a": 1, "a\ud800": 2}"#);
+    assert_eq!(found, [Piece::Excerpt(json!({"a": 1}))]);
+}
+
+#[test]
 fn a_long_string_is_cut_between_characters() {
     let body = json!({"a": "€".repeat(200)}).to_string();
     let found = pieces(|| wanting(&"/a".parse().unwrap()), &body);

@@ -62,6 +62,15 @@ fn a_file_that_looks_like_a_form_does_not_name_the_model() {
     assert_eq!(reader.finish().as_deref(), Some("whisper-1"));
 }
 
+#[test]
+fn a_preamble_with_dashes_does_not_hide_the_model() {
+    let mut reader =
+        FormModel::new(&Presets::embedded().get("openai").unwrap().usage.as_ref().unwrap().request);
+    reader.feed(b"-- a preamble\r\n--b\r\nContent-Disposition: form-data; name=file\r\n\r\ntext\r\n");
+    reader.feed(b"--b\r\nContent-Disposition: form-data; name=model\r\n\r\nwhisper-1\r\n--b--\r\n");
+    assert_eq!(reader.finish().as_deref(), Some("whisper-1"));
+}
+
 proptest! {
     #[test]
     fn every_model_gives_a_valid_name(model in r"(ft:)?[a./*:_-]{0,6}(-2024)?|\PC{0,300}") {
