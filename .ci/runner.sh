@@ -28,16 +28,17 @@ background() {
 
 # Waits for the lanes, except those in the background. Ends the run if a step has failed.
 finish() {
-  wait "${lanes[@]}"
+  local process step failed is_complete=true
+  for process in "${lanes[@]}"; do wait "$process" || is_complete=false; done
   stop_lanes "${lanes[@]}"
   lanes=()
-  local step failed
+  $is_complete || heading "failed: a lane has ended before its last step"
   failed=$(awk '$2 == "failed" { print $1 }' $results)
   for step in $failed; do
     cat "$logs/$step.log"
     heading "failed: $step"
   done
-  [ -z "$failed" ]
+  $is_complete && [ -z "$failed" ]
 }
 
 finish_background() {

@@ -21,7 +21,9 @@ adapters=$PWD/client/conformance/adapters
 python_tools=$PWD/target/proxy-tests/bin
 
 # The interpreter of the Python client's tests.
-client_python() { echo "$PWD/target/client-python/$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')/bin/python"; }
+client_python() {
+  echo "$PWD/target/client-python/$("${PYTHON:-python3}" -c 'import sys; print("%d.%d" % sys.version_info[:2])')/bin/python"
+}
 
 install_tools() { .ci/install-tools; }
 
@@ -112,6 +114,7 @@ lint_other_languages() {
   has go version || return 0
   lint_go tools/bench/field
   lint_go tools/bench/deferred
+  has rustfmt --version || return 0
   tests/fuzz/run --lint
 }
 
@@ -179,6 +182,7 @@ go_client() {
 # All clients behind load balancers and proxies. This step needs the package that typescript_client builds.
 networks() {
   local all
+  cargo build --quiet --workspace --profile test --example rust-adapter
   all="$PWD/target/debug/examples/rust-adapter;$(client_python) $adapters/python.py"
   if has node --version; then all+=";node $adapters/typescript.mjs"; fi
   if has go version; then all+=";$PWD/target/go-adapter"; fi
