@@ -115,7 +115,8 @@ def worker(request):
     (sources / "java").mkdir(exist_ok=True)
     shutil.copy(SETUP / "java" / "Worker.java", sources / "java")
     directory = build("java", ["mvn", "--quiet", "--batch-mode", "compile"])
-    return ["java", "-cp", f"{directory}/target/classes:{directory}/target/dependency/*", "Worker"]
+    # The optimising compiler would take more processor time than these short runs do.
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{directory}/target/classes:{directory}/target/dependency/*", "Worker"]
 
 
 @pytest.fixture(scope="module")
