@@ -77,9 +77,9 @@ store_in_postgres() {
   server/store/test-postgres
 }
 
-fleet_and_wire() { cargo test --workspace --test fleet --test wire; }
+wire() { cargo test --workspace --test wire; }
 
-shares_of_a_rate() { cargo test --workspace --test overload --test vendor; }
+shares_of_a_rate() { cargo test --workspace --test fleet --test overload --test vendor; }
 
 torture() { cargo test --workspace --test torture -- --nocapture; }
 
