@@ -5,11 +5,14 @@ use super::RequestForm;
 /// A longer line is part of a file, and only its start is kept.
 const LINE_BYTES_MAX: usize = 200;
 
+/// The header that every field of a form has.
+const DISPOSITION: &[u8] = b"content-disposition:";
+
 /// Reads a form piece by piece, with bounded memory.
 pub struct FormModel {
     /// The name of the model's field.
     field: Option<String>,
-    /// The line that begins the first field. Until that field is named, any line with `--` may be it, because a preamble may come first.
+    /// The line that begins the first field. Until then, any line with `--` may be it, because a preamble may come first.
     boundary: Vec<u8>,
     has_field: bool,
     line: Vec<u8>,
@@ -62,7 +65,8 @@ impl FormModel {
             self.boundary = line.to_vec();
         }
         let is_boundary = line.starts_with(b"--") && line.starts_with(&self.boundary);
-        self.has_field |= matches!(self.section, Section::Headers) && field_name(line).is_some();
+        self.has_field |= matches!(self.section, Section::Headers)
+            && line.get(..DISPOSITION.len()).is_some_and(|name| name.eq_ignore_ascii_case(DISPOSITION));
         let names_model = || self.field.is_some() && field_name(line) == self.field.as_deref();
         self.section = match self.section {
             _ if is_boundary => Section::Headers,

@@ -71,6 +71,16 @@ fn a_preamble_with_dashes_does_not_hide_the_model() {
     assert_eq!(reader.finish().as_deref(), Some("whisper-1"));
 }
 
+#[test]
+fn a_first_file_whose_name_is_not_utf8_does_not_name_the_model() {
+    let mut reader =
+        FormModel::new(&Presets::embedded().get("openai").unwrap().usage.as_ref().unwrap().request);
+    reader.feed(b"--b\r\nContent-Disposition: form-data; name=file; filename=caf\xe9\r\n\r\n");
+    reader.feed(b"--other\r\nContent-Disposition: form-data; name=model\r\n\r\nwrong\r\n");
+    reader.feed(b"--b\r\nContent-Disposition: form-data; name=model\r\n\r\nwhisper-1\r\n--b--\r\n");
+    assert_eq!(reader.finish().as_deref(), Some("whisper-1"));
+}
+
 proptest! {
     #[test]
     fn every_model_gives_a_valid_name(model in r"(ft:)?[a./*:_-]{0,6}(-2024)?|\PC{0,300}") {
