@@ -7,7 +7,7 @@ _default:
 cluster *ARGS:
     cargo run -- dev {{ ARGS }}
 
-# Checks lints, documentation and tests without changing files; `just ci` also simulates clusters
+# Checks lints, documentation and tests without changing files; `just ci` runs all suites
 verify:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- --deny warnings

@@ -39,6 +39,8 @@
 //! target/python/bin/python tests/python/go_api.py | grep -vxFf <(cat tests/released/*/go.txt) > go.txt
 //! mv go.txt tests/released/VERSION/go.txt
 //! ```
+//!
+//! Add the other files of the table, and put the binary where `.ci/steps.sh` looks for it.
 
 #![cfg(test)]
 #![allow(dead_code, deprecated, reason = "nobody runs them, and what they use may have a better successor")]
