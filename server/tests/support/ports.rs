@@ -15,7 +15,7 @@ const PORTS: [u16; 13] = [0, 1, 2, 3, 4, 5, 7, 10, 11, 12, 20, 21, 22];
 /// The claims of older blocks are dropped, because a process may be allowed only 1,024 descriptors.
 const CLAIMED_BLOCKS_MAX: usize = 32;
 
-/// The first port of a block that no other test has. All are below those that systems give to outgoing connections, which could take
+/// The first port of a block that no other test has. The block is below the range for outgoing connections, which could take
 /// a port before its node does.
 ///
 /// Suites in other processes look for ports too. Each claims a port by holding the UDP port of the same number.
