@@ -33,6 +33,18 @@ const CLUSTER_MIN: u128 = 4;
 /// to lower the rate of grants.
 pub(super) const NOISY_FOR: Nanos = Nanos::from_secs(600);
 
+/// A burst begins after this share of the window's calls.
+const STRAY_ONE_IN: u64 = 20;
+
+/// Calls that the vendor accepted in a short part of the window.
+#[derive(Clone, Copy)]
+pub(super) struct Burst {
+    /// Their rate if they had been spread over the window.
+    pub mean: u64,
+    /// When they begin to leave a sliding window.
+    pub leaves_at: ClusterTime,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct RecentCalls {
     /// The call counts per interval, oldest first. Periods without calls have no interval.
@@ -140,6 +152,20 @@ impl RecentCalls {
             per_second(accepted, until.since(interval.start).min(window))
         });
         rates.max()
+    }
+
+    /// The calls that the vendor accepted in the last `window`, if they came faster than the rate `full` on average.
+    pub fn burst(&self, full: u64, window: Nanos, now: ClusterTime) -> Option<Burst> {
+        let counted = || self.intervals.iter().filter(|interval| now.since(interval.start) < window);
+        let accepted = counted().fold(0_u64, |sum, interval| sum.saturating_add(interval.accepted));
+        // A few stray calls before the burst free too little room when they leave the window.
+        let mut earlier = 0_u64;
+        let first = counted().find(|interval| {
+            earlier = earlier.saturating_add(interval.accepted);
+            earlier > accepted / STRAY_ONE_IN
+        })?;
+        let (mean, leaves_at) = (per_second(accepted, window), first.start + self.width + window);
+        (per_second(accepted, now.since(first.start)) > full).then_some(Burst { mean, leaves_at })
     }
 
     /// The mean rate that the vendor accepted since `since`, over the intervals that are still stored. `None` if it accepted

@@ -50,13 +50,16 @@ pub(crate) struct Pace {
 /// A pace that looks for the vendor's limit spaces its grants, and rises by doubling, so that it passes a low limit as gently as a
 /// high one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-struct Probing {
+pub(crate) struct Probing {
     /// The rate that the vendor accepted, for status output.
     #[n(0)]
-    accepted: u64,
-    /// The time of the first doubling. The limit has probably gone by then, so later ones take a quarter of it.
+    pub accepted: u64,
+    /// The time in which the first slope would double the rate.
     #[n(1)]
-    doubles_in: Nanos,
+    pub doubles_in: Nanos,
+    /// The rate at which the limit has probably gone. From there, each doubling takes a quarter of that time.
+    #[n(2)]
+    pub steep_from: u64,
 }
 
 /// A stretch of the rise in which the rate grows linearly.
@@ -92,14 +95,9 @@ impl Pace {
         }
     }
 
-    /// Creates a pace that rises by doubling from `level` to `full`, after the vendor has accepted the rate `accepted`.
-    pub(crate) fn probing(
-        began: ClusterTime,
-        (level, accepted): (u64, u64),
-        full: u64,
-        doubles_in: Nanos,
-    ) -> Pace {
-        let probing = Some(Probing { accepted, doubles_in });
+    /// Creates a pace that rises by doubling from `level` to `full`.
+    pub(crate) fn probing(began: ClusterTime, level: u64, full: u64, probing: Probing) -> Pace {
+        let probing = Some(probing);
         let pace = Pace { probing, ..Pace::rising(began, level.max(1), full, Nanos::ZERO) }
             .because(PaceCause::Refusals);
         Pace { duration: Nanos(pace.segments().map(|segment| segment.lasts).sum()), ..pace }
@@ -124,9 +122,7 @@ impl Pace {
             let spent = self.debt(until);
             let (cause, level) = (self.cause, self.level.saturating_sub(now.since(self.began)));
             let rest = match self.probing {
-                Some(Probing { accepted, doubles_in }) => {
-                    Pace::probing(until, (self.rate(now), accepted), self.full, doubles_in)
-                }
+                Some(probing) => Pace::probing(until, self.rate(now), self.full, probing),
                 None => Pace::rising(until, self.rate(now), self.full, duration),
             };
             *self = Pace { spent, cause, level, ..rest };
@@ -249,19 +245,23 @@ impl Pace {
     }
 
     fn segments(&self) -> impl Iterator<Item = Segment> {
-        let doubling = |from: u64, doubles_in: Nanos| {
-            let to = from.saturating_mul(2).min(self.top());
+        let segment = |from: u64, gain: u64, doubles_in: Nanos| {
+            let to = from.saturating_add(gain).min(self.top());
             // The cast is safe: `to - from` is at most `from`.
             let lasts = (u128::from(doubles_in.0) * u128::from(to - from) / u128::from(from.max(1))) as u64;
             Segment { from, to, lasts }
         };
         let first = match self.probing {
-            Some(probing) => doubling(self.from, probing.doubles_in),
+            Some(probing) => segment(
+                self.from,
+                probing.steep_from.saturating_sub(self.from).min(self.from),
+                probing.doubles_in,
+            ),
             None => Segment { from: self.from, to: self.full, lasts: self.duration.0 },
         };
         std::iter::successors(Some(first), move |last| {
             let probing = self.probing.filter(|_| (1..self.top()).contains(&last.to))?;
-            Some(doubling(last.to, Nanos(probing.doubles_in.0 / 4)))
+            Some(segment(last.to, last.to, Nanos(probing.doubles_in.0 / 4)))
         })
     }
 

@@ -185,7 +185,7 @@ fn a_limit_that_is_far_too_high_or_allows_no_burst_is_found_within_30_seconds() 
 
 #[test]
 fn a_vendor_without_bursts_gets_no_level_above_the_stated_rate() {
-    for (amount, workers) in [(4, 2), (5, 2), (4, 20), (5, 20)] {
+    for (amount, workers) in [(2, 10), (3, 10), (4, 2), (5, 2), (4, 20), (5, 20)] {
         let enforced = limit(Even, amount, 1);
         let is_missed = |seed: &u64| {
             let (vendor, seed, jitter) = (Vendor::enforcing(enforced), *seed, 2 + seed % 10);
@@ -283,4 +283,36 @@ fn an_outage_that_refuses_all_calls_is_not_taken_for_a_long_window() {
     let vendor = Vendor { refuses_all: 4_000..44_000, ..Vendor::enforcing(enforced) };
     let (served, _) = shares(&Fleet { vendor, lasts: 110_000, ..Fleet::of(documented) }, enforced, 90_000);
     assert!(served >= 0.85, "{served}");
+}
+
+/// When the burst has filled the window, calls pass only as those of the other users leave it.
+#[test]
+fn a_burst_into_a_long_window_that_others_share_does_not_keep_the_pace_low() {
+    for documented in [limit(Sliding, 100, 10), limit(Sliding, 600, 60)] {
+        for (others, seed) in [15, 30].into_iter().flat_map(|others| (1..=10).map(move |seed| (others, seed)))
+        {
+            let vendor = Vendor { others, ..Vendor::enforcing(documented) };
+            let lasts = 5 * documented.period;
+            let fleet =
+                Fleet { vendor, workers: 10, one_way: 2, jitter: 4, seed, lasts, ..Fleet::of(documented) };
+            let (served, refused) = shares(&fleet, documented, 0);
+            let left = 1.0 - others as f64 / 100.0;
+            assert!(served >= 0.75 * left && refused <= 0.1, "{served} served, {refused} refused: {fleet:?}");
+        }
+    }
+}
+
+#[test]
+fn a_shorter_window_than_the_stated_one_is_not_taken_for_a_full_window() {
+    let documented = limit(Sliding, 600, 60);
+    for enforced in [limit(Sliding, 100, 10), limit(Sliding, 15, 1), limit(Bucket, 7, 1)] {
+        let vendor = Vendor::enforcing(enforced);
+        let ledger = Fleet { vendor, lasts: 5 * MINUTE, ..Fleet::of(documented) }.run();
+        let most = capacity(documented, 5 * MINUTE).min(capacity(enforced, 5 * MINUTE));
+        assert!(
+            ledger.count(Answer::Served) >= 0.78 * most,
+            "{enforced:?}: {}",
+            ledger.count(Answer::Served)
+        );
+    }
 }

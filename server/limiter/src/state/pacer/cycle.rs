@@ -10,7 +10,8 @@ use crate::{
     model::{CallId, ClusterTime, FeedbackRules, Nanos, PermitId},
     state::{
         condition::{Rates, WINDOW_MAX, per_second, share, time_for},
-        pace::Pace,
+        load::Burst,
+        pace::{Pace, Probing},
     },
 };
 
@@ -33,9 +34,14 @@ const SLOW_LEVEL_CALLS: u64 = 40;
 const LEVEL_PER_PAUSE: u64 = 15;
 
 /// The vendor's window is taken to be the stated one, but at most this many times as long as the vendor has refused calls.
+/// The first pause usually follows a burst, and so covers more of the window.
 const WINDOW_PER_PAUSE: u64 = 4;
+const WINDOW_PER_FIRST_PAUSE: u64 = 2;
 
-/// A rise takes at least this long, and this many calls, to reach twice the level.
+/// A burst of less than this percentage of the stated amount has probably met another limit, with a shorter window.
+const FILLING_BURST_PERCENT: u32 = 30;
+
+/// A rise begins at a slope that doubles the level in at least this time, and this many calls.
 const DOUBLES_IN: Nanos = Nanos::from_secs(10);
 const RISE_CALLS: u64 = 12;
 
@@ -131,6 +137,7 @@ impl Pacer {
         &mut self,
         pace: &mut Option<Pace>,
         (rates, recent): (Rates, u64),
+        burst: Option<Burst>,
         refusal: Refusal,
         now: ClusterTime,
     ) -> Option<()> {
@@ -164,19 +171,27 @@ impl Pacer {
             return Some(());
         }
         self.is_trial &= matches!(finding, Finding::Nothing);
-        match finding {
-            Finding::Nothing => None,
-            Finding::Noise => {
+        match (finding, burst.filter(|burst| fills_window(*burst, rates, now))) {
+            (Finding::Nothing, _) => None,
+            (Finding::Noise, _) => {
                 self.level_ends = now;
                 *pace = Some(self.pace_from(now, rates, refusal.cost));
                 None
             }
-            Finding::Corrected(mut ended) => {
+            // The few calls that pass have taken the places of other users' calls. They say nothing about the rate.
+            (Finding::Corrected(ended), Some(burst)) if ended.is_mostly_refused() => {
+                self.estimate = Estimate::new(burst.mean, Cause::Dense, now);
+                (self.price, self.window, self.after_lockout, self.is_first) = (1, rates.window, None, false);
+                self.pause_for(burst.leaves_at.since(now), rates, refusal, now);
+                self.pause = PAUSE;
+                Some(())
+            }
+            (Finding::Corrected(mut ended), _) => {
                 let was_locked_out = self.paused_until.since(ended.since) > LOCKOUT;
+                let has_filled = was_locked_out && ended.accepted > 0 && !ended.is_often_refused();
                 ended.since = self.paused_until;
                 let left_out = std::mem::replace(&mut self.price, 1).min(2);
-                (self.after_lockout, self.is_first) =
-                    (Some(ended).filter(|ended| was_locked_out && ended.accepted > 0), false);
+                (self.after_lockout, self.is_first) = (has_filled.then_some(ended), false);
                 self.pause_for(self.first_pause(left_out * refusal.cost), rates, refusal, now);
                 Some(())
             }
@@ -194,7 +209,8 @@ impl Pacer {
         }
         let paused = self.paused_until.since(cycle.since);
         if paused > LOCKOUT {
-            self.window = self.window.max(rates.window.min(Nanos(paused.0.saturating_mul(WINDOW_PER_PAUSE))));
+            let times = if self.is_first { WINDOW_PER_FIRST_PAUSE } else { WINDOW_PER_PAUSE };
+            self.window = self.window.max(rates.window.min(Nanos(paused.0.saturating_mul(times))));
         }
         // One long pause may be an outage. A second shows a long window, which the calls between the two have filled.
         if let Some(filling) = self.after_lockout.filter(|_| paused > LOCKOUT) {
@@ -238,7 +254,11 @@ impl Pacer {
         now: ClusterTime,
     ) -> Option<u64> {
         let at = Some(refusal.granted_at.unwrap_or(now)).filter(|at| *at >= self.level_ends)?;
-        let Some(pace) = pace.filter(|pace| !pace.is_over(at)) else { return Some(recent) };
+        // A pace that has ended has passed the full rate. The vendor may have refused only the bursts that followed.
+        let Some(pace) = pace.filter(|pace| !pace.is_over(at)) else {
+            let passed = rates.by_limits.filter(|_| self.estimate.false_peak().is_none());
+            return Some(recent.max(passed.unwrap_or_default()));
+        };
         // The vendor counts a whole window, or the gap before a call. The rate in the middle of that time has filled it. A
         // window of a second is only assumed, so less lag is enough.
         let lag = if self.window > PAUSE { self.window.0 / 2 } else { PAUSE.0 / 3 };
@@ -254,7 +274,11 @@ impl Pacer {
         let for_each = time_for(CALLS_PER_REFUSAL).min(LEVEL_MAX.max(time_for(SLOW_LEVEL_CALLS)));
         let enough = for_each.0.saturating_mul(self.price).max(paused.0.saturating_mul(LEVEL_PER_PAUSE));
         let first = FIRST_LEVEL.max(self.window).0;
-        let doubled = first.saturating_mul(1 << self.estimate.confirmations.min(16));
+        // At the full rate, a rise can gain only the level's margin, so its refusal counts as three.
+        let is_full = rates.by_limits.is_some_and(|full| self.estimate.rate >= full);
+        let confirmations = self.estimate.confirmations.min(16);
+        let doubled =
+            first.saturating_mul(1 << (confirmations + if is_full && confirmations > 0 { 2 } else { 0 }));
         Nanos(doubled.min(enough.max(first))).min(rates.rules.pace_recovery)
     }
 
@@ -267,10 +291,19 @@ impl Pacer {
         let doubles_in = Nanos(DOUBLES_IN.0 >> u32::from(is_guess))
             .max(self.window)
             .max(time_for(RISE_CALLS * cost, level));
-        let pace =
-            Pace::probing(from, (level, self.estimate.rate), full, doubles_in.min(rates.rules.pace_recovery));
-        let pace = pace.level_for(self.level_ends.since(from));
+        // A token bucket accepts a rise for a while, so a rise that is steep before its usual end would hide the bucket's rate again.
+        let known = self.estimate.false_peak().unwrap_or_default();
+        let steep_from = level.saturating_add(level.div_ceil(2)).max(known.saturating_add(known / 4));
+        let doubles_in = doubles_in.min(rates.rules.pace_recovery);
+        let probing = Probing { accepted: self.estimate.rate, doubles_in, steep_from };
+        let pace = Pace::probing(from, level, full, probing).level_for(self.level_ends.since(from));
         self.forgotten_at = pace.ends_at() + REMEMBERED_FOR;
         pace
     }
+}
+
+/// Whether the burst is large enough to have filled the vendor's window, and stays there for longer than an ordinary pause.
+fn fills_window(burst: Burst, rates: Rates, now: ClusterTime) -> bool {
+    let is_large = rates.by_limits.is_some_and(|full| burst.mean >= share(full, FILLING_BURST_PERCENT));
+    is_large && burst.leaves_at.since(now) > LOCKOUT
 }

@@ -175,8 +175,12 @@ impl Sample {
         Sample { since, ..Sample::default() }
     }
 
-    fn is_often_refused(self) -> bool {
+    pub fn is_often_refused(self) -> bool {
         3 * self.refused > self.granted
+    }
+
+    pub fn is_mostly_refused(self) -> bool {
+        2 * self.refused > self.granted
     }
 
     pub fn is_clearly_refused(self) -> bool {
@@ -238,6 +242,11 @@ impl Estimate {
             .map_or(self.rate, |step| self.rate.saturating_add(share(step, ROUNDS_UP_PERCENT)) / step * step)
     }
 
+    /// The rate to which the vendor has accepted a rise, if it then refused a level just below it.
+    pub fn false_peak(&self) -> Option<u64> {
+        self.false_peak.map(|(peak, _)| peak)
+    }
+
     /// Whether the vendor may refuse any one call by chance.
     pub fn expects_refusals(&self) -> bool {
         self.cause == Cause::Thin || self.noise > 0 || self.whole.is_some()
@@ -259,7 +268,7 @@ impl Estimate {
             _ if !is_dense && !self.is_sample_complete() => return Finding::Nothing,
             (Some(peak), _) if self.is_sample_of_rise && self.noise == 0 => self.confirm(peak, observed, now),
             _ if is_dense => {
-                self.lower(observed.recent.min(observed.level), Cause::Dense);
+                self.lower(observed.recent.min(observed.peak.unwrap_or(observed.level)), Cause::Dense);
                 (self.whole, self.noise) = (None, 0);
             }
             // The refusals exceed the noise, so the pace has reached a limit.

@@ -3,7 +3,7 @@
 //! A single refusal is noise. Several close together (`load.rs`) start a cycle, like BBR's cruising and probing (Cardwell et al.,
 //! 2016, "BBR: Congestion-based congestion control"):
 //!
-//! 1. **Pause**, for longer each time that the vendor also refuses the first call after it.
+//! 1. **Pause**, for longer each time that the vendor also refuses the first call after it, or until a burst has left its window.
 //! 2. **Stay level**, evenly spaced and a little below the rate that the vendor accepted. Further refusals lower the level.
 //! 3. **Rise** to the full rate. A refusal ends the rise, and the next level lasts longer.
 //!
@@ -95,7 +95,10 @@ impl Condition {
         }
         let recent = self.recent_rate(rates, now + PAUSE, now);
         match self.pacer.as_mut() {
-            Some(pacer) => pacer.refused(&mut self.pace, (rates, recent), refusal, now)?,
+            Some(pacer) => {
+                let burst = rates.by_limits.and_then(|full| self.load.burst(full, rates.window, now));
+                pacer.refused(&mut self.pace, (rates, recent), burst, refusal, now)?;
+            }
             None => {
                 let estimate = self.first_estimate((rates, recent), refusal, now)?;
                 self.pacer = Some(Box::new(Pacer::new(estimate, rates, refusal, now)));
