@@ -206,6 +206,14 @@ impl<'a> Resources<'a> {
         call!(self.client, Reading, OverviewServiceClient.get_overview(request))
     }
 
+    /// Asks the proxies to pause, resume or cancel an import. They do so at their next report.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`]; [`Error::Conflict`] if no running proxy has reported the import.
+    pub async fn change_import(&self, request: v1::ChangeImportRequest) -> Result<(), Error> {
+        call!(self.client, OnlyUnsent, OverviewServiceClient.change_import(request)).map(drop)
+    }
+
     /// Returns the conditions that a person should know of, such as a quota that runs out.
     ///
     /// # Errors

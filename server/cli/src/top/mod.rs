@@ -2,6 +2,7 @@
 
 mod cells;
 mod header;
+mod keys;
 mod read;
 mod screen;
 
@@ -14,13 +15,19 @@ use std::{
 
 use ratatui::{
     DefaultTerminal,
-    crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers},
+    crossterm::event::{self, Event, KeyEventKind},
 };
 use tokio::sync::{mpsc, watch};
-use tollgate_client::{Client, v1::GetOverviewRequest};
+use tollgate_client::{
+    Client,
+    v1::{ChangeImportRequest, GetOverviewRequest, ImportAction},
+};
 use tollgate_presentation::{health, json as shown};
 
-use self::screen::Screen;
+use self::{
+    keys::{Command, Keys},
+    screen::Screen,
+};
 use super::{Failure, Output, duration};
 
 /// How long a refresh may take. After that, the screen shows the error instead of old figures.
@@ -81,7 +88,7 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
     let client = client.clone().with_deadline(REFRESH_WITHIN);
     let shown = match ratatui::try_init() {
         Ok(terminal) => tokio::select! {
-            shown = show(terminal, &screen) => shown,
+            shown = show(terminal, &client, &screen) => shown,
             () = keep_reading(&client, &args, &screen) => Ok(()),
         },
         Err(error) => Err(error),
@@ -116,24 +123,47 @@ async fn keep_reading(client: &Client, args: &Args, screen: &watch::Sender<Scree
     }
 }
 
-async fn show(mut terminal: DefaultTerminal, screen: &watch::Sender<Screen>) -> io::Result<()> {
-    let (mut events, mut changes) = (events(), screen.subscribe());
+async fn show(
+    mut terminal: DefaultTerminal,
+    client: &Client,
+    screen: &watch::Sender<Screen>,
+) -> io::Result<()> {
+    let (mut events, mut changes, mut keys) = (events(), screen.subscribe(), Keys::default());
     loop {
         terminal.draw(|frame| changes.borrow_and_update().draw(frame))?;
+        let mut command = None;
         tokio::select! {
             _ = changes.changed() => {}
             event = events.recv() => match event {
-                Some(Event::Key(key)) if key.kind != KeyEventKind::Release => match key {
-                    KeyEvent { code: KeyCode::Char('q') | KeyCode::Esc, .. } => return Ok(()),
-                    KeyEvent { code: KeyCode::Char('c'), modifiers: KeyModifiers::CONTROL, .. } => return Ok(()),
-                    KeyEvent { code: KeyCode::Up | KeyCode::Char('k'), .. } => screen.send_modify(|screen| screen.choose(-1)),
-                    KeyEvent { code: KeyCode::Down | KeyCode::Char('j'), .. } => screen.send_modify(|screen| screen.choose(1)),
-                    _ => {}
-                },
+                Some(Event::Key(key)) if key.kind != KeyEventKind::Release => {
+                    screen.send_modify(|screen| command = keys.press(key, screen));
+                }
                 Some(_) => {}
                 None => return Ok(()),
             },
         }
+        match command {
+            Some(Command::Quit) => return Ok(()),
+            Some(Command::Change(request)) => {
+                let message = change(client, request).await;
+                screen.send_modify(|screen| screen.message = Some(message));
+            }
+            None => {}
+        }
+    }
+}
+
+/// Pauses, resumes or cancels an import, and says how that went.
+async fn change(client: &Client, request: ChangeImportRequest) -> String {
+    let verb = match request.action() {
+        ImportAction::Pause => "pause",
+        ImportAction::Resume => "resume",
+        ImportAction::Cancel | ImportAction::Unspecified => "cancel",
+    };
+    let name = request.consumer.clone();
+    match client.resources().change_import(request).await {
+        Ok(()) => format!("The proxies will {verb} {name} in a few seconds."),
+        Err(error) => format!("Cannot {verb} {name}: {error}"),
     }
 }
 

@@ -7,8 +7,8 @@ use ratatui::{
     text::{Line, Span},
     widgets::{Block, Borders, Cell, Paragraph, Row, Table, TableState, Wrap},
 };
-use tollgate_client::v1::{GetOverviewResponse, GrantState, Member, ResourceOverview};
-use tollgate_presentation::why::percent;
+use tollgate_client::v1::{ChangeImportRequest, GetOverviewResponse, GrantState, Member, ResourceOverview};
+use tollgate_presentation::{overview, why::percent};
 
 use super::{cells, header};
 
@@ -18,25 +18,50 @@ const BAR_CELLS: usize = 10;
 /// The height of the panel that explains the selected resource.
 const SENTENCES_LINES: u16 = 6;
 
-/// The latest data from the cluster, and the selected resource.
+/// The latest data from the cluster, and the selected row.
 pub struct Screen {
     /// An error replaces the overview, so that the user does not mistake stale figures for current ones.
     pub overview: Result<GetOverviewResponse, String>,
     pub members: Vec<Member>,
-    /// The selected resource. It is stored by name, because a refresh can reorder the rows.
-    chosen: Option<String>,
+    /// A question or an outcome, which replaces the line of keys.
+    pub message: Option<String>,
+    /// The selection is stored by name, because a refresh can reorder the rows.
+    chosen: Option<RowName>,
+}
+
+/// A row that can be selected.
+#[derive(Clone, PartialEq)]
+enum RowName {
+    Resource(String),
+    /// The request has no action.
+    Import(ChangeImportRequest),
 }
 
 impl Screen {
     pub fn new(overview: GetOverviewResponse) -> Screen {
-        Screen { overview: Ok(overview), members: Vec::new(), chosen: None }
+        Screen { overview: Ok(overview), members: Vec::new(), message: None, chosen: None }
     }
 
     /// Moves the selection down by `below` rows, or up if `below` is negative.
     pub fn choose(&mut self, below: isize) {
-        let last = self.rows().len().saturating_sub(1);
-        let next = self.place().saturating_add_signed(below).min(last);
-        self.chosen = self.rows().get(next).map(|row| row.name.clone());
+        let last = self.rows().count().saturating_sub(1);
+        let next = self.rows().nth(self.place().saturating_add_signed(below).min(last));
+        self.chosen = next;
+    }
+
+    /// Selects the first import, or the first resource if an import is selected.
+    pub fn choose_other_table(&mut self) {
+        let wants_import = self.chosen_import().is_none();
+        let first = self.rows().find(|row| matches!(row, RowName::Import(_)) == wants_import);
+        self.chosen = first.or(self.chosen.take());
+    }
+
+    /// The request that changes the selected import, without its action.
+    pub fn chosen_import(&self) -> Option<ChangeImportRequest> {
+        match self.rows().find(|row| self.chosen.as_ref() == Some(row))? {
+            RowName::Import(import) => Some(import),
+            RowName::Resource(_) => None,
+        }
     }
 
     pub fn draw(&self, frame: &mut Frame<'_>) {
@@ -54,6 +79,9 @@ impl Screen {
         let [above, middle, below] = Layout::vertical(parts).areas(frame.area());
         frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }), above);
         let mut keys = "↑ ↓ select   q quit".to_owned();
+        if self.chosen_import().is_some() {
+            keys += "   p pause   r resume   x cancel";
+        }
         if let Ok(overview) = &self.overview {
             self.draw_tables(frame, overview, middle);
             if let Some(row) = overview.resources.get(self.place()).filter(|row| row.instances.is_some()) {
@@ -64,7 +92,8 @@ impl Screen {
                     &format!("   these are the first {}; --search finds others", overview.resources.len());
             }
         }
-        frame.render_widget(Line::raw(keys).dim(), below);
+        let line = self.message.as_deref().map_or(Line::raw(keys).dim(), |message| Line::raw(message).bold());
+        frame.render_widget(line, below);
     }
 
     fn draw_tables(&self, frame: &mut Frame<'_>, overview: &GetOverviewResponse, area: Rect) {
@@ -79,9 +108,7 @@ impl Screen {
         let [resources, sentences, imports_area, proxies_area] =
             Layout::vertical([Constraint::Fill(1)].into_iter().chain(fixed)).areas(area);
         if let Some(imports) = imports {
-            let block = Block::new().borders(Borders::TOP).title("imports".bold());
-            let block = block.title("`tollgate calls` pauses, resumes and cancels them".dim());
-            frame.render_widget(Paragraph::new(imports).block(block), imports_area);
+            draw_imports(frame, &imports, self.place().checked_sub(overview.resources.len()), imports_area);
         }
         let figures = [16, 9, 8, 7, 7].map(Constraint::Length);
         let widths =
@@ -89,7 +116,8 @@ impl Screen {
         let table = Table::new(overview.resources.iter().map(table_row), widths)
             .header(Row::new(cells::HEADINGS).style(Modifier::BOLD))
             .row_highlight_style(Modifier::REVERSED);
-        let mut state = TableState::default().with_selected(Some(self.place()));
+        let mut state = TableState::default()
+            .with_selected(Some(self.place()).filter(|place| *place < overview.resources.len()));
         frame.render_stateful_widget(table, resources, &mut state);
         if let Some(row) = overview.resources.get(self.place()) {
             let lines: Vec<_> = row.sentences.iter().map(|sentence| Line::raw(sentence.as_str())).collect();
@@ -103,13 +131,35 @@ impl Screen {
         }
     }
 
-    fn rows(&self) -> &[ResourceOverview] {
-        self.overview.as_ref().map_or(&[], |overview| &overview.resources)
+    /// The resources, and then the imports.
+    fn rows(&self) -> impl Iterator<Item = RowName> {
+        self.overview.iter().flat_map(|overview| {
+            let imports = overview::imports(&overview.proxies).map(|(resource, import)| {
+                let (consumer, team) = (import.consumer.clone(), import.team.clone());
+                RowName::Import(ChangeImportRequest {
+                    resource: resource.to_owned(),
+                    consumer,
+                    team,
+                    ..Default::default()
+                })
+            });
+            overview.resources.iter().map(|row| RowName::Resource(row.name.clone())).chain(imports)
+        })
     }
 
     fn place(&self) -> usize {
-        self.rows().iter().position(|row| self.chosen.as_ref() == Some(&row.name)).unwrap_or_default()
+        self.rows().position(|row| self.chosen.as_ref() == Some(&row)).unwrap_or_default()
     }
+}
+
+/// Draws a table whose first line has the headings.
+fn draw_imports(frame: &mut Frame<'_>, table: &str, selected: Option<usize>, area: Rect) {
+    let mut lines = table.lines().map(|line| Row::new([line]));
+    let headings = lines.next().unwrap_or_default();
+    let block = Block::new().borders(Borders::TOP).title("imports".bold()).title("Tab selects them".dim());
+    let table = Table::new(lines, [Constraint::Fill(1)]).header(headings).block(block);
+    let mut state = TableState::default().with_selected(selected);
+    frame.render_stateful_widget(table.row_highlight_style(Modifier::REVERSED), area, &mut state);
 }
 
 fn table_row(row: &ResourceOverview) -> Row<'_> {

@@ -1,0 +1,49 @@
+//! What the keys of `tollgate top` do.
+
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use tollgate_client::v1::{ChangeImportRequest, ImportAction};
+
+use super::screen::Screen;
+
+/// What a key asks for, beyond a change of the screen.
+pub enum Command {
+    Quit,
+    Change(ChangeImportRequest),
+}
+
+#[derive(Default)]
+pub struct Keys {
+    /// A cancellation that waits for the user's confirmation.
+    unconfirmed: Option<ChangeImportRequest>,
+}
+
+impl Keys {
+    pub fn press(&mut self, key: KeyEvent, screen: &mut Screen) -> Option<Command> {
+        screen.message = None;
+        if key.modifiers.contains(KeyModifiers::CONTROL) {
+            self.unconfirmed = None;
+            return (key.code == KeyCode::Char('c')).then_some(Command::Quit);
+        }
+        if let Some(request) = self.unconfirmed.take() {
+            return matches!(key.code, KeyCode::Char('y' | 'Y')).then_some(Command::Change(request));
+        }
+        let request = |action: ImportAction| {
+            screen.chosen_import().map(|import| ChangeImportRequest { action: action.into(), ..import })
+        };
+        match key.code {
+            KeyCode::Char('q') | KeyCode::Esc => return Some(Command::Quit),
+            KeyCode::Char('p') => return request(ImportAction::Pause).map(Command::Change),
+            KeyCode::Char('r') => return request(ImportAction::Resume).map(Command::Change),
+            KeyCode::Char('x') => {
+                self.unconfirmed = request(ImportAction::Cancel);
+                let name = &self.unconfirmed.as_ref()?.consumer;
+                screen.message = Some(format!("Cancel the waiting calls of {name}? [y/N]"));
+            }
+            KeyCode::Up | KeyCode::Char('k') => screen.choose(-1),
+            KeyCode::Down | KeyCode::Char('j') => screen.choose(1),
+            KeyCode::Tab => screen.choose_other_table(),
+            _ => {}
+        }
+        None
+    }
+}
