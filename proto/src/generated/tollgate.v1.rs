@@ -4764,7 +4764,7 @@ pub struct ResourceHistory {
     /// The resource. Empty in `GetHistoryResponse.others`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Calls that got a permit, excluding those reported as not sent.
+    /// Calls that got a permit, excluding those released as not sent, or with OUTCOME_UNKNOWN and a cost of 0.
     #[prost(uint64, repeated, tag = "2")]
     pub calls: ::prost::alloc::vec::Vec<u64>,
     /// Calls that the vendor refused because of its limits, as reported by clients.

@@ -171,6 +171,9 @@ impl LogVersion {
     /// A pace spaces its calls, can be far below the stated limit, and soon tries a higher rate again.
     pub const PACES_PROBE: LogVersion = LogVersion(5);
 
+    /// The history leaves out a permit that is released without an outcome and at no cost.
+    pub const UNUSED_PERMITS_ARE_NO_CALLS: LogVersion = LogVersion(5);
+
     /// The leader passes changes to imports on to the proxies.
     pub const IMPORTS: LogVersion = LogVersion(5);
 

@@ -53,3 +53,18 @@ fn it_shows_what_was_called_and_by_whom() {
         .tollgate(&["history", "--nodes", "127.0.0.1:1", "--timeout", "1s"])
         .expect(4, "no node can answer");
 }
+
+#[test]
+fn a_permit_that_is_returned_unused_is_no_call() {
+    let cluster = Cluster::start();
+    cluster.define(SLOTS);
+    for (outcome, cost) in [("unknown", "0"), ("not-sent", "0"), ("unknown", "1"), ("ok", "0")] {
+        let permit = cluster.tollgate(&["acquire", "test/history", "--output", "json"]).json();
+        let id = permit["permit_id"].as_str().unwrap();
+        let cost = if outcome == "not-sent" { &[][..] } else { &["--cost", cost] };
+        cluster.tollgate(&[&["release", id, "--outcome", outcome], cost].concat()).expect(0, "released");
+    }
+    let all = cluster.tollgate(&["history"]).expect(0, "RESOURCE");
+    let row = all.stdout.lines().find(|line| line.starts_with("test/history")).unwrap();
+    assert_eq!(row.split_whitespace().nth(1), Some("2"), "{all:?}");
+}

@@ -3,6 +3,7 @@
 
 use super::{UncountedLimit, request::Demand};
 use crate::{
+    log_version::LogVersion,
     model::{
         Acquire, CallChange, CallOutcome, CircuitChange, ClusterTime, FailureCause, Release, Resource,
         ResourceName,
@@ -76,9 +77,14 @@ impl CallChange {
         permit: &Permit,
         before: u64,
         release: &Release,
+        rules: LogVersion,
     ) -> Option<CallChange> {
         let outcome = release.outcome;
-        let was_sent = outcome != CallOutcome::NotSent;
+        // The proxy returns a permit in this way, because `NotSent` can also mean that workers are too slow.
+        let is_unused = outcome == CallOutcome::Unknown
+            && release.cost == Some(0)
+            && rules >= LogVersion::UNUSED_PERMITS_ARE_NO_CALLS;
+        let was_sent = outcome != CallOutcome::NotSent && !is_unused;
         let cost = if was_sent { weight(state, permit) } else { 0 };
         let cost = cost.cast_signed() - before.cast_signed();
         let failure = Some(outcome).filter(|outcome| is_failure(*outcome) && !permit.reported);

@@ -56,7 +56,7 @@ impl Limiter {
         if self.rules >= LogVersion::UNCOUNTED_CALLS_ARE_RECORDED && release.outcome == CallOutcome::Ok {
             uncounted::note(state, &permit, release, &mut self.last_entry.uncounted);
         }
-        self.last_entry.calls.extend(CallChange::released(state, &permit, weighed, release));
+        self.last_entry.calls.extend(CallChange::released(state, &permit, weighed, release, self.rules));
         self.counter_bytes.change(counted, state.counted());
         let Release { outcome, answer, .. } = release;
         // `arrived_within` should measure from the grant until the call reached the vendor. If the client got its permit only
