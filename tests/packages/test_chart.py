@@ -24,6 +24,7 @@ VALUES: dict[str, Json] = {
     "single": {"replicas": 1, "founders": 1, "antiAffinity": "preferred", "resources": None},
     "secure": SECURE,
     "everything": EVERYTHING,
+    "alerts": SECURE | {"alerts": {"urlSecret": "slack", "tokenSecret": "reader", "env": [{"name": "A", "value": "b"}]}},
     "sqlite": with_store(SQLITE | {"sqlite": {"className": "fast"}, "keySecret": "store", "callbacks": CALLBACKS}),
     "custom": {
         "replicas": 5,
@@ -69,6 +70,7 @@ def test_kubernetes_accepts_the_objects(name: str) -> None:
         (SECURE | {"serviceMonitor": {"enabled": True}}, "serviceMonitor.tokenSecret"),
         (PROXY | {"serviceMonitor": {"enabled": True}}, "serviceMonitor.tokenSecret"),
         (PROXY | SECURE, "proxy.tokenSecret"),
+        (SECURE | {"alerts": {"urlSecret": "slack"}}, "alerts.tokenSecret"),
         (PROXY | {"config": CONFIG + 'oauth.refresh_token_env = "A"'}, "proxy.stateClaim"),
         ({"config": CONFIG + "[[upstream.credential]]", "proxy": {"enabled": True, "requireTokens": False}}, "requireTokens"),
         ({"proxy": {"enabled": True}}, "[[upstream]]"),

@@ -12,8 +12,8 @@ from release import ROOT
 
 from container import Image, Mount, volume
 from database import PASSWORD, database, needs_postgres
-from processes import Command, run, running, terminate, wait_until_ready
-from vendor import call, defer, example_config, mock_vendor, wait_for_success
+from processes import Command, acquire, define_resource, run, running, terminate, wait_until, wait_until_ready
+from vendor import POSTED, call, defer, example_config, mock_vendor, wait_for_success
 
 PROXY_MONITORING = "127.0.0.1:7682"
 
@@ -118,3 +118,17 @@ def test_the_unit_of_the_proxy_takes_over_the_deferred_calls_of_up(scratch: Path
         ):
             wait_until_ready(proxy, PROXY_MONITORING)
             wait_for_success("127.0.0.1", location)
+
+
+def test_the_unit_of_alerts_reports_a_used_up_quota(scratch: Path) -> None:
+    write_node_config(scratch)
+    POSTED.clear()
+    with mock_vendor() as origin, running(*start_command("tollgate.service", scratch)) as node:
+        wait_until_ready(node)
+        define_resource(os.environ["STATIC"])
+        while acquire(os.environ["STATIC"]):
+            pass
+        (scratch / "etc/tollgate/alert.url").write_text(origin)
+        with running(*start_command("tollgate-alerts.service", scratch)) as alerts:
+            wait_until("the webhook gets the alert", lambda: any("quota_used_up" in body for body in POSTED))
+            assert terminate(alerts) == 0

@@ -15,7 +15,7 @@ from control_plane import DOMAIN, ControlPlane
 from database import PASSWORD, database, needs_postgres
 from network import GATEWAY, Network
 from processes import RESOURCE, acquire, define_resource, run, wait_until
-from vendor import call, defer, example_config, mock_vendor, wait_for_success
+from vendor import POSTED, call, defer, example_config, mock_vendor, wait_for_success
 
 pytestmark = needs_helm
 
@@ -162,6 +162,24 @@ def test_jobs_apply_back_up_and_restore_what_a_proxy_serves(kubernetes: ControlP
     assert kubernetes.run_job(backup) == 6, "the empty cluster must not replace the backup"
     assert kubernetes.run_job(only("Job", kubernetes.objects)["spec"]) == 0
     assert "daily" in run(*kubernetes.pods[0].tollgate, "resource", "get", "vendor")
+
+
+def test_the_pod_of_alerts_reports_a_used_up_quota(kubernetes: ControlPlane, scratch: Path) -> None:
+    alerts = {"urlSecret": "slack", "tokenSecret": "reader"}
+    kubernetes.install(create_secrets(kubernetes, scratch) | {"replicas": 1, "founders": 1, "alerts": alerts})
+    kubernetes.wait_until_ready()
+    tollgate = kubernetes.pods[0].tollgate
+    define_resource(*tollgate)
+    while acquire(*tollgate):
+        pass
+    token = run(*tollgate, "token", "create", "reader", "--resource=**", "--allow=reading").split()[-1]
+    kubernetes.create_secret("reader", {"token": token})
+    POSTED.clear()
+    with mock_vendor(GATEWAY) as origin:
+        kubernetes.create_secret("slack", {"url": origin})
+        with kubernetes.pod_of(only("Deployment", kubernetes.objects)["spec"]) as pod:
+            wait_until("the webhook gets the alert", lambda: any("quota_used_up" in body for body in POSTED))
+            pod.terminate()
 
 
 def a_new_pod_sends_the_calls_of_a_killed_pod(kubernetes: ControlPlane, store: Json) -> None:

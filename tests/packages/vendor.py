@@ -11,6 +11,9 @@ from release import ROOT
 
 from processes import PATIENCE_SECONDS, wait_until
 
+# The bodies that the mock has received as a webhook.
+POSTED: list[str] = []
+
 
 class EchoCredential(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
@@ -19,6 +22,10 @@ class EchoCredential(BaseHTTPRequestHandler):
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
+
+    def do_POST(self) -> None:
+        POSTED.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
+        self.do_GET()
 
 
 @contextmanager

@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 SUMMARY = "Keeps a fleet of workers under the rate limits of the APIs that they call"
 # The kernel's names, and those of Debian and OCI.
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-UNITS = ("tollgate.service", "tollgate-proxy.service", "tollgate-up.service")
+UNITS = ("tollgate.service", "tollgate-proxy.service", "tollgate-up.service", "tollgate-alerts.service")
 # Files of deploy/. compose.yaml expects the directory `config` beside it.
 EXAMPLES = (
     "compose.yaml",

@@ -9,6 +9,11 @@ app.kubernetes.io/name: tollgate-proxy
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{- define "tollgate.alerts.selector" -}}
+app.kubernetes.io/name: tollgate-alerts
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
 {{- define "tollgate.job.selector" -}}
 app.kubernetes.io/name: tollgate-job
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -21,7 +21,7 @@ spec:
               {{- include "tollgate.selector" . | nindent 14 }}
     - ports: [{port: 7600}]
       from:
-        {{- range list "tollgate.selector" "tollgate.proxy.selector" "tollgate.job.selector" }}
+        {{- range list "tollgate.selector" "tollgate.proxy.selector" "tollgate.job.selector" "tollgate.alerts.selector" }}
         - podSelector:
             matchLabels:
               {{- include . $ | nindent 14 }}
