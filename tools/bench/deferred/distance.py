@@ -35,9 +35,10 @@ def measure(deployment: Deployment, generator: Generator, calls: int, seconds: i
     where = f"with PostgreSQL {ROUND_TRIP_S * 1000:.0f} ms away"
 
     time.sleep(WARM_UP_S)
-    before = len(vendor.arrivals)
-    time.sleep(seconds)
-    share = (len(vendor.arrivals) - before) / seconds / CALLS_PER_S
+    # The calls come in one burst for each window, so a count within a fixed time could be off by a whole burst.
+    first = len(vendor.arrivals) + 1
+    began = arrival_of(vendor, first, seconds)
+    share = seconds / (arrival_of(vendor, first + seconds * CALLS_PER_S, 3 * seconds) - began)
     yield Finding(f"the share of {CALLS_PER_S} calls a second {where}", f"{100 * share:.1f} %")
 
     began = time.monotonic()
@@ -46,6 +47,16 @@ def measure(deployment: Deployment, generator: Generator, calls: int, seconds: i
     if exported != calls:
         raise InvalidRun(f"the export has {exported} of {calls} calls")
     yield Finding(f"exporting {calls:,} calls {where}", f"{time.monotonic() - began:.1f} s")
+
+
+def arrival_of(vendor: Recorder, number: int, within_s: float) -> float:
+    """Waits for the call with this number, and returns the time."""
+    deadline = time.monotonic() + within_s
+    while len(vendor.arrivals) < number:
+        if time.monotonic() > deadline:
+            raise InvalidRun(f"the vendor has received only {len(vendor.arrivals)} of {number} calls")
+        time.sleep(0.005)
+    return time.monotonic()
 
 
 @contextmanager
