@@ -316,3 +316,23 @@ fn a_shorter_window_than_the_stated_one_is_not_taken_for_a_full_window() {
         );
     }
 }
+
+#[test]
+fn random_refusals_in_the_first_burst_do_not_keep_the_pace_low() {
+    let documented = limit(Sliding, 40, 1);
+    let share = |seed| {
+        let vendor = Vendor { spurious: 200, ..Vendor::enforcing(documented) };
+        let fleet = Fleet {
+            vendor,
+            workers: 40,
+            one_way: 2,
+            jitter: 4,
+            seed,
+            lasts: 30_000,
+            ..Fleet::of(documented)
+        };
+        shares(&fleet, documented, 0).0 / 0.8
+    };
+    let mean = (1..=40).map(share).sum::<f64>() / 40.0;
+    assert!(mean >= 0.72, "{mean}");
+}

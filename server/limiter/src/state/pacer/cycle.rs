@@ -256,8 +256,7 @@ impl Pacer {
         let at = Some(refusal.granted_at.unwrap_or(now)).filter(|at| *at >= self.level_ends)?;
         // A pace that has ended has passed the full rate. The vendor may have refused only the bursts that followed.
         let Some(pace) = pace.filter(|pace| !pace.is_over(at)) else {
-            let passed = rates.by_limits.filter(|_| self.estimate.false_peak().is_none());
-            return Some(recent.max(passed.unwrap_or_default()));
+            return Some(rates.by_limits.filter(|_| self.estimate.false_peak().is_none()).unwrap_or(recent));
         };
         // The vendor counts a whole window, or the gap before a call. The rate in the middle of that time has filled it. A
         // window of a second is only assumed, so less lag is enough.

@@ -319,7 +319,9 @@ impl Estimate {
             None => self.sample.mean(now).clamp(share(level, LOWERED_PERCENT_MIN), level),
         };
         let whole = self.whole.get_or_insert(WholeLevels { step, sustained: 0, calls: Sample::after(now) });
-        whole.sustained = whole.sustained.max(self.cycle.mean(now).min(level));
+        // A cycle after dense refusals begins with a long pause, so its mean says less than that of the latest calls.
+        let latest = if self.cause == Cause::Dense { self.sample.mean(now) } else { 0 };
+        whole.sustained = whole.sustained.max(self.cycle.mean(now).max(latest).min(level));
         self.lower(rate, Cause::Thin);
     }
 
