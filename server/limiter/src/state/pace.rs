@@ -51,9 +51,9 @@ pub(crate) struct Pace {
 /// high one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Probing {
-    /// The rate that the vendor accepted, for status output.
+    /// The rate that the vendor accepted, for status output. `None` if the level is a guess, or above the stated rate.
     #[n(0)]
-    pub accepted: u64,
+    pub accepted: Option<u64>,
     /// The time in which the first slope would double the rate.
     #[n(1)]
     pub doubles_in: Nanos,
@@ -207,7 +207,7 @@ impl Pace {
             full_in: self.ends_at().since(now),
             next_in: self.wait(now),
             cause: self.cause,
-            accepted: self.probing.map(|probing| probing.accepted),
+            accepted: self.probing.and_then(|probing| probing.accepted),
         })
     }
 

@@ -9,6 +9,8 @@ use crate::vendor::{self, Algorithm, Answer, Counter, Vendor};
 /// How long a worker pauses before it retries a refused call.
 const RETRY_PAUSE: u64 = 600;
 
+const STALL: u64 = 20;
+
 #[derive(Clone, Debug)]
 pub struct Fleet {
     pub documented: vendor::Limit,
@@ -20,6 +22,8 @@ pub struct Fleet {
     pub one_way: u64,
     /// The most that is added to each way.
     pub jitter: u64,
+    /// The ways in a hundred that take up to `STALL` longer.
+    pub stalls: u64,
     pub lasts: u64,
     pub rules: LogVersion,
     pub seed: u64,
@@ -36,7 +40,8 @@ struct Call {
 enum Event {
     Asks(Call),
     Arrives(Call, PermitId),
-    Returns(Call, PermitId, Answer),
+    /// With the wait that a refusal would name.
+    Returns(Call, PermitId, Answer, Option<u64>),
 }
 
 struct Run<'a> {
@@ -62,6 +67,7 @@ impl Fleet {
             endpoints: 1,
             one_way: 30,
             jitter: 15,
+            stalls: 0,
             lasts: 120_000,
             rules,
             seed: 1,
@@ -125,14 +131,13 @@ impl Run<'_> {
                 self.ledger.0.push((now, answer));
                 let works = if answer == Answer::Served { self.random.u64(30..90) } else { 0 };
                 let returns_at = now + works + self.way();
-                self.plan(returns_at, Event::Returns(call, permit, answer));
+                let wait = self.fleet.vendor.wait(&self.counter, now);
+                self.plan(returns_at, Event::Returns(call, permit, answer, wait));
             }
-            Event::Returns(call, permit, answer) => {
+            Event::Returns(call, permit, answer, wait) => {
                 let (outcome, wait) = match answer {
                     Answer::Served => (CallOutcome::Ok, None),
-                    Answer::OverLimit | Answer::Spurious => {
-                        (CallOutcome::Throttled, self.fleet.vendor.retry_after)
-                    }
+                    Answer::OverLimit | Answer::Spurious => (CallOutcome::Throttled, wait),
                     Answer::Down => (CallOutcome::ServerError, None),
                 };
                 let answer =
@@ -178,7 +183,8 @@ impl Run<'_> {
     }
 
     fn way(&mut self) -> u64 {
-        self.fleet.one_way + self.random.u64(..=self.fleet.jitter)
+        let stalls = self.fleet.stalls > 0 && self.random.u64(..100) < self.fleet.stalls;
+        self.fleet.one_way + self.random.u64(..=self.fleet.jitter + if stalls { STALL } else { 0 })
     }
 
     fn plan(&mut self, at: u64, event: Event) {

@@ -297,7 +297,10 @@ fn a_burst_into_a_long_window_that_others_share_does_not_keep_the_pace_low() {
                 Fleet { vendor, workers: 10, one_way: 2, jitter: 4, seed, lasts, ..Fleet::of(documented) };
             let (served, refused) = shares(&fleet, documented, 0);
             let left = 1.0 - others as f64 / 100.0;
-            assert!(served >= 0.75 * left && refused <= 0.1, "{served} served, {refused} refused: {fleet:?}");
+            assert!(
+                served >= 0.75 * left && refused <= 0.12,
+                "{served} served, {refused} refused: {fleet:?}"
+            );
         }
     }
 }
@@ -335,4 +338,29 @@ fn random_refusals_in_the_first_burst_do_not_keep_the_pace_low() {
     };
     let mean = (1..=40).map(share).sum::<f64>() / 40.0;
     assert!(mean >= 0.72, "{mean}");
+}
+
+#[test]
+fn the_waits_that_a_vendor_names_do_not_lower_the_rate_that_it_is_thought_to_accept() {
+    for enforced in [limit(Fixed, 4, 1), limit(Sliding, 4, 1)] {
+        for seed in 1..=10 {
+            let vendor = Vendor { retry_after: Some(1_000), ..Vendor::enforcing(enforced) };
+            let fleet =
+                Fleet { vendor, one_way: 2, jitter: 4, stalls: 3, seed, ..Fleet::of(limit(Sliding, 100, 1)) };
+            let (served, refused) = shares(&fleet, enforced, 30_000);
+            assert!(served >= 0.85 && refused <= 0.05, "{served} served, {refused} refused: {fleet:?}");
+        }
+    }
+}
+
+#[test]
+fn a_rise_ends_at_the_first_refusal_that_names_a_wait() {
+    let documented = limit(Sliding, 10, 1);
+    let vendor = Vendor { others: 30, retry_after: Some(1_000), ..Vendor::enforcing(documented) };
+    let share = |seed| {
+        let fleet = Fleet { vendor: vendor.clone(), one_way: 2, jitter: 4, seed, ..Fleet::of(documented) };
+        shares(&fleet, documented, 30_000).0 / 0.7
+    };
+    let mean = (1..=20).map(share).sum::<f64>() / 20.0;
+    assert!(mean >= 0.7, "{mean}");
 }

@@ -28,6 +28,8 @@ pub struct Vendor {
     pub spurious: u64,
     /// The wait that a refusal names.
     pub retry_after: Option<u64>,
+    /// A refusal by its limit names the whole seconds until a sliding window has room.
+    pub names_room: bool,
     /// It answers all calls with 503.
     pub down: Range<u64>,
     /// It answers all calls with 429.
@@ -60,6 +62,7 @@ impl Vendor {
             enforces: 0..u64::MAX,
             spurious: 0,
             retry_after: None,
+            names_room: false,
             down: 0..0,
             refuses_all: 0..0,
             others: 0,
@@ -81,6 +84,15 @@ impl Vendor {
             }
         }
         self.count(counter, now)
+    }
+
+    /// The wait that a refusal names now.
+    pub fn wait(&self, counter: &Counter, now: u64) -> Option<u64> {
+        let now = now + if self.others > 0 { self.limit.period } else { 0 };
+        let oldest =
+            counter.served.iter().rev().nth(self.limit.amount as usize - 1).filter(|_| self.names_room);
+        let room_in = oldest.map(|oldest| (oldest + self.limit.period).saturating_sub(now).max(1));
+        room_in.map(|wait| wait.next_multiple_of(1_000)).or(self.retry_after)
     }
 
     fn count(&self, counter: &mut Counter, now: u64) -> Answer {

@@ -161,6 +161,7 @@ impl Pacer {
             peak,
             recent,
             step: refusal.step(rates),
+            names_wait: matches!(refusal.wait, RefusalWait::Stated(_)),
             full: rates.by_limits.unwrap_or(u64::MAX),
         };
         let finding = self.estimate.refused(observed, now);
@@ -182,8 +183,9 @@ impl Pacer {
             (Finding::Corrected(ended), Some(burst)) if ended.is_mostly_refused() => {
                 self.estimate = Estimate::new(burst.mean, Cause::Dense, now);
                 (self.price, self.window, self.after_lockout, self.is_first) = (1, rates.window, None, false);
-                self.pause_for(burst.leaves_at.since(now), rates, refusal, now);
-                self.pause = PAUSE;
+                self.pause_for(PAUSE, rates, refusal, now);
+                self.paused_until =
+                    self.paused_until.max(burst.leaves_at.min(now + rates.rules.longest_wait));
                 Some(())
             }
             (Finding::Corrected(mut ended), _) => {
@@ -271,7 +273,9 @@ impl Pacer {
     fn level_lasts(&self, paused: Nanos, cost: u64, rates: Rates) -> Nanos {
         let time_for = |calls: u64| time_for(calls.saturating_mul(cost), self.level(rates));
         let for_each = time_for(CALLS_PER_REFUSAL).min(LEVEL_MAX.max(time_for(SLOW_LEVEL_CALLS)));
-        let enough = for_each.0.saturating_mul(self.price).max(paused.0.saturating_mul(LEVEL_PER_PAUSE));
+        // Thin refusals have cost several calls before the one that ended their cycle.
+        let price = self.price + u64::from(self.estimate.cause == Cause::Thin);
+        let enough = for_each.0.saturating_mul(price).max(paused.0.saturating_mul(LEVEL_PER_PAUSE));
         let first = FIRST_LEVEL.max(self.window).0;
         // At the full rate, a rise can gain only the level's margin, so its refusal counts as three.
         let is_full = rates.by_limits.is_some_and(|full| self.estimate.rate >= full);
@@ -294,7 +298,9 @@ impl Pacer {
         let known = self.estimate.false_peak().unwrap_or_default();
         let steep_from = level.saturating_add(level.div_ceil(2)).max(known.saturating_add(known / 4));
         let doubles_in = doubles_in.min(rates.rules.pace_recovery);
-        let probing = Probing { accepted: self.estimate.rate, doubles_in, steep_from };
+        let accepted = Some(self.estimate.rate)
+            .filter(|rate| !self.is_trial && rates.by_limits.is_none_or(|full| *rate <= full));
+        let probing = Probing { accepted, doubles_in, steep_from };
         let pace = Pace::probing(from, level, full, probing).level_for(self.level_ends.since(from));
         self.forgotten_at = pace.ends_at() + REMEMBERED_FOR;
         pace

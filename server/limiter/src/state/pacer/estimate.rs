@@ -158,6 +158,8 @@ pub(super) struct Observed {
     pub step: u64,
     /// The highest rate that the limits allow.
     pub full: u64,
+    /// The vendor has asked for a wait, so each further refusal would cost one too.
+    pub names_wait: bool,
 }
 
 /// What follows from a refusal.
@@ -264,8 +266,10 @@ impl Estimate {
         }
         let ended = self.cycle;
         let is_dense = self.dense_score >= DENSE * REFUSAL + 10 * self.noise;
+        let ends_rise = observed.names_wait && observed.peak.is_some() && self.noise == 0;
+        self.is_sample_of_rise |= ends_rise;
         match (observed.peak, self.whole) {
-            _ if !is_dense && !self.is_sample_complete() => return Finding::Nothing,
+            _ if !is_dense && !ends_rise && !self.is_sample_complete() => return Finding::Nothing,
             (Some(peak), _) if self.is_sample_of_rise && self.noise == 0 => self.confirm(peak, observed, now),
             _ if is_dense => {
                 self.lower(observed.recent.min(observed.peak.unwrap_or(observed.level)), Cause::Dense);
@@ -329,9 +333,14 @@ impl Estimate {
     fn lower(&mut self, mut rate: u64, cause: Cause) {
         if let Cause::Rise { peak, from } = self.cause {
             self.false_peak = Some((peak, 0));
-            // A vendor without bursts refuses every second call just above its limit, so its mean is far below the rate that held.
-            if from < share(self.rate, 100 - CREEP_PERCENT as u32) && self.sample.is_often_refused() {
-                rate = rate.max(from);
+            // A vendor without bursts refuses every second call just above its limit, and others ask for pauses. So the mean can be
+            // far below the rate that held.
+            if from < share(self.rate, 100 - CREEP_PERCENT as u32) {
+                rate = rate.max(match cause {
+                    _ if self.sample.is_often_refused() => from,
+                    Cause::Thin => share(from, LEVEL_PERCENT),
+                    Cause::Dense | Cause::Rise { .. } => 0,
+                });
             }
         }
         (self.rate, self.cause) = (rate, cause);
