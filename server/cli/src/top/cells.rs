@@ -78,17 +78,17 @@ pub fn imports(proxies: &[ProxyOverview]) -> Option<String> {
         };
         [
             import.consumer.clone(),
-            resource.to_owned(),
             import_state(import).to_owned(),
             waiting,
             succeeded,
             failed,
             unknown,
             ends_in,
+            resource.to_owned(),
         ]
     };
     let rows: Vec<_> = overview::imports(proxies).map(cells).collect();
-    let headings = ["IMPORT", "UPSTREAM", "STATE", "WAITING", "SUCCEEDED", "FAILED", "UNKNOWN", "ENDS IN"];
+    let headings = ["IMPORT", "STATE", "WAITING", "SUCCEEDED", "FAILED", "UNKNOWN", "ENDS IN", "UPSTREAM"];
     (!rows.is_empty()).then(|| table(headings, &rows))
 }
 

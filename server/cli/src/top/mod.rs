@@ -162,7 +162,7 @@ async fn change(client: &Client, request: ChangeImportRequest) -> String {
     };
     let name = request.consumer.clone();
     match client.resources().change_import(request).await {
-        Ok(()) => format!("The proxies will {verb} {name} in a few seconds."),
+        Ok(()) => format!("Asked the proxies to {verb} {name}."),
         Err(error) => format!("Cannot {verb} {name}: {error}"),
     }
 }

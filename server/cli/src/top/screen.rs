@@ -4,7 +4,7 @@ use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
     style::{Color, Modifier, Stylize},
-    text::{Line, Span},
+    text::{Line, Span, Text},
     widgets::{Block, Borders, Cell, Paragraph, Row, Table, TableState, Wrap},
 };
 use tollgate_client::v1::{ChangeImportRequest, GetOverviewResponse, GrantState, Member, ResourceOverview};
@@ -15,6 +15,9 @@ use super::{cells, header};
 /// The width of the bar that shows how full a limit is.
 const BAR_CELLS: usize = 10;
 
+/// In a narrower terminal, the names need the bars' room.
+const BARS_FROM_WIDTH: u16 = 100;
+
 /// The height of the panel that explains the selected resource.
 const SENTENCES_LINES: u16 = 6;
 
@@ -23,7 +26,7 @@ pub struct Screen {
     /// An error replaces the overview, so that the user does not mistake stale figures for current ones.
     pub overview: Result<GetOverviewResponse, String>,
     pub members: Vec<Member>,
-    /// A question or an outcome, which replaces the line of keys.
+    /// A question or an outcome, which is shown until the next key.
     pub message: Option<String>,
     /// The selection is stored by name, because a refresh can reorder the rows.
     chosen: Option<RowName>,
@@ -75,7 +78,11 @@ impl Screen {
         }
         let width = usize::from(frame.area().width.max(1));
         let height = lines.iter().map(|line| line.width().div_ceil(width)).sum::<usize>() + 1;
-        let parts = [Constraint::Length(height as u16), Constraint::Fill(1), Constraint::Length(1)];
+        let parts = [
+            Constraint::Length(height as u16),
+            Constraint::Fill(1),
+            Constraint::Length(1 + u16::from(self.message.is_some())),
+        ];
         let [above, middle, below] = Layout::vertical(parts).areas(frame.area());
         frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }), above);
         let mut keys = "↑ ↓ select   q quit".to_owned();
@@ -92,8 +99,8 @@ impl Screen {
                     &format!("   these are the first {}; --search finds others", overview.resources.len());
             }
         }
-        let line = self.message.as_deref().map_or(Line::raw(keys).dim(), |message| Line::raw(message).bold());
-        frame.render_widget(line, below);
+        let message = self.message.as_deref().map(|message| Line::raw(message).bold());
+        frame.render_widget(Text::from_iter(message.into_iter().chain([Line::raw(keys).dim()])), below);
     }
 
     fn draw_tables(&self, frame: &mut Frame<'_>, overview: &GetOverviewResponse, area: Rect) {
@@ -102,18 +109,22 @@ impl Screen {
         let proxies_height =
             proxies.as_ref().map_or(0, |_| (overview.proxies.len() as u16 + 2).min(area.height / 3));
         let imports = cells::imports(&overview.proxies);
+        let others =
+            overview.resources.len().min(area.height.into()) as u16 + 1 + SENTENCES_LINES + proxies_height;
+        let imports_room = area.height.saturating_sub(others).max(area.height / 4);
         let imports_height =
-            imports.as_ref().map_or(0, |table| (table.lines().count() as u16 + 1).min(area.height / 4));
+            imports.as_ref().map_or(0, |table| (table.lines().count() as u16 + 1).min(imports_room));
         let fixed = [SENTENCES_LINES, imports_height, proxies_height].map(Constraint::Length);
         let [resources, sentences, imports_area, proxies_area] =
             Layout::vertical([Constraint::Fill(1)].into_iter().chain(fixed)).areas(area);
         if let Some(imports) = imports {
             draw_imports(frame, &imports, self.place().checked_sub(overview.resources.len()), imports_area);
         }
-        let figures = [16, 9, 8, 7, 7].map(Constraint::Length);
+        let has_bars = area.width >= BARS_FROM_WIDTH;
+        let figures = [if has_bars { 16 } else { 5 }, 9, 8, 7, 7].map(Constraint::Length);
         let widths =
             [Constraint::Fill(3), Constraint::Length(9), Constraint::Fill(2)].into_iter().chain(figures);
-        let table = Table::new(overview.resources.iter().map(table_row), widths)
+        let table = Table::new(overview.resources.iter().map(|row| table_row(row, has_bars)), widths)
             .header(Row::new(cells::HEADINGS).style(Modifier::BOLD))
             .row_highlight_style(Modifier::REVERSED);
         let mut state = TableState::default()
@@ -156,13 +167,14 @@ impl Screen {
 fn draw_imports(frame: &mut Frame<'_>, table: &str, selected: Option<usize>, area: Rect) {
     let mut lines = table.lines().map(|line| Row::new([line]));
     let headings = lines.next().unwrap_or_default();
-    let block = Block::new().borders(Borders::TOP).title("imports".bold()).title("Tab selects them".dim());
+    let title = format!("imports: {}", lines.clone().count());
+    let block = Block::new().borders(Borders::TOP).title(title.bold()).title("Tab selects them".dim());
     let table = Table::new(lines, [Constraint::Fill(1)]).header(headings).block(block);
     let mut state = TableState::default().with_selected(selected);
     frame.render_stateful_widget(table.row_highlight_style(Modifier::REVERSED), area, &mut state);
 }
 
-fn table_row(row: &ResourceOverview) -> Row<'_> {
+fn table_row(row: &ResourceOverview, has_bar: bool) -> Row<'_> {
     let color = match row.state() {
         _ if row.failing => Color::Red,
         GrantState::Stopped => Color::Red,
@@ -170,7 +182,7 @@ fn table_row(row: &ResourceOverview) -> Row<'_> {
         GrantState::Granting => Color::Green,
     };
     let [name, state, limit, used, waiting, oldest, held, failed] = cells::resource(row);
-    let bar = row.fullest.as_ref().map(|fullest| {
+    let bar = row.fullest.as_ref().filter(|_| has_bar).map(|fullest| {
         let filled = (percent(fullest).min(100) as usize * BAR_CELLS).div_ceil(100);
         let bar = format!("{}{} ", "█".repeat(filled), "░".repeat(BAR_CELLS - filled));
         Span::styled(bar, if fullest.near { Color::Yellow } else { Color::Cyan })
@@ -190,7 +202,7 @@ fn table_row(row: &ResourceOverview) -> Row<'_> {
 #[cfg(test)]
 mod tests {
     use ratatui::{Terminal, backend::TestBackend};
-    use tollgate_client::v1::{GetResourceUsageResponse, Pause, ProxyOverview, Resource};
+    use tollgate_client::v1::{GetResourceUsageResponse, Import, Pause, ProxyOverview, Resource};
     use tollgate_presentation::overview::{Summary, row, totals};
 
     use super::*;
@@ -221,6 +233,20 @@ mod tests {
         let text = drawn(&screen);
         assert!(text.contains("Nothing is granted until somebody resumes it"), "{text}");
         assert!(text.contains("2 resources   1 stopped") && text.contains("host:7680"), "{text}");
+    }
+
+    #[test]
+    fn a_small_terminal_shows_whole_names_and_the_imports_that_fit() {
+        let import = |number| Import { consumer: format!("import/list-{number}"), ..Import::default() };
+        let mut overview = overview();
+        overview.resources[0].name = "hubspot/acme-eu".into();
+        let upstream = overview.proxies[0].upstream.get_or_insert_default();
+        upstream.deferred.get_or_insert_default().imports = (1..=5).map(import).collect();
+        let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
+        terminal.draw(|frame| Screen::new(overview).draw(frame)).unwrap();
+        let text = terminal.backend().to_string();
+        assert!(text.contains("imports: 5") && text.contains("import/list-5"), "{text}");
+        assert!(text.contains("hubspot/acme-eu "), "{text}");
     }
 
     #[test]
