@@ -256,9 +256,12 @@ impl Pacer {
         now: ClusterTime,
     ) -> Option<u64> {
         let at = Some(refusal.granted_at.unwrap_or(now)).filter(|at| *at >= self.level_ends)?;
-        // A pace that has ended has passed the full rate. The vendor may have refused only the bursts that followed.
+        // A pace that has ended has passed the full rate. If callers have used it, the vendor may have refused only the bursts that
+        // followed.
         let Some(pace) = pace.filter(|pace| !pace.is_over(at)) else {
-            return Some(rates.by_limits.filter(|_| self.estimate.false_peak().is_none()).unwrap_or(recent));
+            let was_used = self.estimate.cycle.mean(now) >= self.level(rates);
+            let has_held = was_used && self.estimate.false_peak().is_none();
+            return Some(rates.by_limits.filter(|_| has_held).unwrap_or(recent));
         };
         // The vendor counts a whole window, or the gap before a call. The rate in the middle of that time has filled it. A
         // window of a second is only assumed, so less lag is enough.
@@ -272,10 +275,11 @@ impl Pacer {
     /// How long the level lasts after a pause, if calls have this cost.
     fn level_lasts(&self, paused: Nanos, cost: u64, rates: Rates) -> Nanos {
         let time_for = |calls: u64| time_for(calls.saturating_mul(cost), self.level(rates));
-        let for_each = time_for(CALLS_PER_REFUSAL).min(LEVEL_MAX.max(time_for(SLOW_LEVEL_CALLS)));
         // Thin refusals have cost several calls before the one that ended their cycle.
-        let price = self.price + u64::from(self.estimate.cause == Cause::Thin);
-        let enough = for_each.0.saturating_mul(price).max(paused.0.saturating_mul(LEVEL_PER_PAUSE));
+        let calls =
+            if self.estimate.cause == Cause::Thin { 2 * CALLS_PER_REFUSAL } else { CALLS_PER_REFUSAL };
+        let for_each = time_for(calls).min(LEVEL_MAX.max(time_for(SLOW_LEVEL_CALLS)));
+        let enough = for_each.0.saturating_mul(self.price).max(paused.0.saturating_mul(LEVEL_PER_PAUSE));
         let first = FIRST_LEVEL.max(self.window).0;
         // At the full rate, a rise can gain only the level's margin, so its refusal counts as three.
         let is_full = rates.by_limits.is_some_and(|full| self.estimate.rate >= full);
