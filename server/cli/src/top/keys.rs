@@ -1,11 +1,11 @@
-//! What the keys of `tollgate top` do.
+//! Handles the key presses of `tollgate top`.
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use tollgate_client::v1::{ChangeImportRequest, ImportAction};
 
 use super::screen::Screen;
 
-/// What a key asks for, beyond a change of the screen.
+/// An action that a key press starts outside the screen.
 pub enum Command {
     Quit,
     Change(ChangeImportRequest),
