@@ -297,10 +297,7 @@ fn a_burst_into_a_long_window_that_others_share_does_not_keep_the_pace_low() {
                 Fleet { vendor, workers: 10, one_way: 2, jitter: 4, seed, lasts, ..Fleet::of(documented) };
             let (served, refused) = shares(&fleet, documented, 0);
             let left = 1.0 - others as f64 / 100.0;
-            assert!(
-                served >= 0.75 * left && refused <= 0.12,
-                "{served} served, {refused} refused: {fleet:?}"
-            );
+            assert!(served >= 0.75 * left && refused <= 0.1, "{served} served, {refused} refused: {fleet:?}");
         }
     }
 }
