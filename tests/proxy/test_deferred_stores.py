@@ -154,9 +154,9 @@ def test_lost_connections_to_postgresql_repeat_no_write(with_postgres, postgres)
     calls.start()
     calls.rig.cluster.command("resource", "pause", calls.rig.resource)
     ids = [calls.defer(f"/{n}") for n in range(200)]
-    disconnect = (
-        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
-    )
+    # The vendor answers calls side by side, so one psql must not end another.
+    others = "pg_stat_activity WHERE datname = current_database() AND application_name <> 'psql'"
+    disconnect = f"SELECT pg_terminate_backend(pid) FROM {others}"
 
     def script(call):
         if int(call.path[1:]) % 40 == 10:
