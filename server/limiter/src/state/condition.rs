@@ -7,8 +7,9 @@ use super::{
     backoff::Backoff,
     circuit::Circuit,
     load::{NOISY_FOR, RecentCalls},
-    pace::{MICROS, Pace, Throughput},
+    pace::{MICROS, Pace},
     pacer::Pacer,
+    throughput::Throughput,
 };
 use crate::log_version::LogVersion;
 use crate::model::{

@@ -47,6 +47,7 @@ mod stated_amounts;
 mod take_over;
 mod tally;
 mod templates;
+mod throughput;
 mod tighten;
 mod unknown_use;
 mod usable_slots;

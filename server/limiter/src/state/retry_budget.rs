@@ -5,7 +5,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::pace::{Throughput, interval};
+use super::throughput::{Throughput, interval};
 use crate::model::{ClusterTime, Retries};
 
 /// The retries that an interval allows however few calls it has.

@@ -217,6 +217,43 @@ fn a_level_just_above_a_limit_without_bursts_falls_back_to_the_level_that_held()
 }
 
 #[test]
+fn late_calls_do_not_keep_the_pace_low_at_a_vendor_without_bursts() {
+    for (stated, amount, workers) in [(100, 4, 2), (100, 4, 10), (20, 6, 4), (20, 6, 10), (10, 10, 10)] {
+        let enforced = limit(Even, amount, 1);
+        let is_missed = |seed: &u64| {
+            let (vendor, documented) = (Vendor::enforcing(enforced), limit(Sliding, stated, 1));
+            let fleet = Fleet {
+                vendor,
+                workers,
+                one_way: 2,
+                jitter: 4,
+                stalls: 3,
+                seed: *seed,
+                ..Fleet::of(documented)
+            };
+            let (served, refused) = shares(&fleet, enforced, 30_000);
+            served < 0.85 || refused > 0.05
+        };
+        let missed: Vec<_> = (1..=10).filter(is_missed).collect();
+        assert!(missed.len() <= 1, "{amount} of {stated} a second, {workers} workers: {missed:?}");
+    }
+}
+
+#[test]
+fn the_pace_finds_the_rate_of_a_bucket_that_names_a_wait() {
+    for (stated, amount) in [(100, 4), (20, 6), (20, 3)] {
+        let enforced = limit(Bucket, amount, 1);
+        for seed in 1..=5 {
+            let vendor = Vendor { retry_after: Some(1_000), ..Vendor::enforcing(enforced) };
+            let fleet =
+                Fleet { vendor, workers: 10, one_way: 2, seed, ..Fleet::of(limit(Sliding, stated, 1)) };
+            let (served, refused) = shares(&fleet, enforced, 30_000);
+            assert!(served >= 0.85 && refused <= 0.05, "{served} served, {refused} refused: {fleet:?}");
+        }
+    }
+}
+
+#[test]
 fn the_rate_comes_back_within_seconds_after_a_lasting_lower_limit() {
     let documented = limit(Sliding, 10, 1);
     for ends in [25_000, 110_000, 120_000] {

@@ -4,7 +4,8 @@ use minicbor::{Decode, Encode};
 
 use super::{
     PAUSE, Refusal, RefusalWait,
-    estimate::{Cause, Estimate, Finding, Observed, Sample},
+    estimate::{Cause, Estimate, Finding, Observed},
+    sample::Sample,
 };
 use crate::{
     model::{CallId, ClusterTime, FeedbackRules, Nanos, PermitId},
@@ -146,7 +147,9 @@ impl Pacer {
             let pause =
                 if may_be_chance { self.pause } else { Nanos(self.pause.0 * 2).clamp(PAUSE, PAUSE_MAX) };
             self.price += 1;
-            if std::mem::take(&mut self.is_trial) {
+            // Any call of another user can have taken the probe's gap.
+            let may_be_collision = self.estimate.is_spaced && self.pause <= PAUSE;
+            if !may_be_collision && std::mem::take(&mut self.is_trial) {
                 self.estimate.rate = recent;
             }
             self.pause_for(pause, rates, refusal, now);
@@ -166,7 +169,7 @@ impl Pacer {
         };
         let finding = self.estimate.refused(observed, now);
         if self.is_trial && self.estimate.cycle.is_clearly_refused() {
-            self.estimate = Estimate::new(share(recent, FAILED_TRIAL_PERCENT), Cause::Dense, now);
+            self.estimate.restart(Estimate::new(share(recent, FAILED_TRIAL_PERCENT), Cause::Dense, now));
             (self.price, self.is_first, self.is_trial) = (1, false, false);
             self.pause_for(Nanos::ZERO, rates, refusal, now);
             return Some(());
@@ -202,11 +205,13 @@ impl Pacer {
 
     /// Returns the pace that follows the pause. Refusals during the pause, and a longer pause, correct the estimate.
     pub(super) fn plan(&mut self, (rates, recent): (Rates, u64), cost: u64, now: ClusterTime) -> Pace {
-        let Estimate { rate, cause, cycle, .. } = &mut self.estimate;
+        let Estimate { rate, cause, cycle, is_spaced, .. } = &mut self.estimate;
         // The recent calls are stored only for a little more than a window.
         if self.is_first && *cause == Cause::Dense && now.since(cycle.since) <= rates.window {
             let trial = share(rates.by_limits.unwrap_or_default(), TRIAL_PERCENT);
-            self.is_trial = recent <= per_second(cost, rates.window) && recent < trial && self.pause <= PAUSE;
+            let one_call = per_second(cost, rates.window);
+            *is_spaced = recent == one_call;
+            self.is_trial = recent <= one_call && recent < trial && (self.is_trial || self.pause <= PAUSE);
             *rate = if self.is_trial { trial } else { recent };
         }
         let paused = self.paused_until.since(cycle.since);

@@ -1,9 +1,11 @@
 //! The estimate of the rate that the vendor accepts, and the refusals that correct it.
 //!
-//! Three kinds of vendor mislead it:
+//! Four kinds of vendor mislead it:
 //!
 //! - **A token bucket** accepts a rise beyond its rate, so the next level is too high. But the bucket is empty at each refusal, so
 //!   the mean rate between refusals is its true rate, and later rises to the same peak prove nothing.
+//! - **A vendor without bursts** counts the gap between two calls. Jitter causes a few refusals just below its rate, and it
+//!   refuses every second call just above it. So the mean rate says little, and the level moves in small steps.
 //! - **Other users of the account** cause a refusal now and then. The level then becomes a whole number of calls per window. A pace
 //!   of 6.3 calls sometimes needs room for 7, whereas with 6 each call takes the place of one that has just left the window.
 //! - **Random refusals** go on even at a whole level that is well below the rate that the vendor has sustained. Their share is
@@ -11,10 +13,8 @@
 
 use minicbor::{Decode, Encode};
 
-use crate::{
-    model::ClusterTime,
-    state::condition::{per_second, share},
-};
+use super::sample::{Sample, THIN};
+use crate::{model::ClusterTime, state::condition::share};
 
 /// The level, in percent of the accepted rate. The margin allows for jitter.
 const LEVEL_PERCENT: u32 = 95;
@@ -43,12 +43,25 @@ const NOISE_MAX: u64 = 200;
 const DENSE_SHARE: u64 = 400;
 const DENSE: u64 = 4;
 
-/// A sample of thin refusals is complete with this many refusals and calls.
-pub(super) const THIN: u64 = 3;
+/// A sample of thin refusals is complete with `THIN` refusals and this many calls.
 const SAMPLE_CALLS: u64 = 20;
 
 /// A sample of thin refusals lowers the estimate at most to this percentage of the level.
 const LOWERED_PERCENT_MIN: u32 = 75;
+
+/// The same at a vendor without bursts, if it refuses a few calls and if it refuses many.
+const SPACED_PERCENT_MIN: u32 = 95;
+const SPACED_OFTEN_PERCENT_MIN: u32 = 90;
+
+/// A window refuses about a quarter of a level that exceeds an accepted rate by this percentage, and never half of it.
+const SMALL_EXCESS_PERCENT: u32 = 35;
+
+/// The means of two cycles are the same if they differ by at most this percentage.
+const SAME_MEAN_PERCENT: u32 = 4;
+
+/// If this many cycles in a row have repeated a mean of at most this percentage of the level, that mean is the vendor's rate.
+const REPEATS: u32 = 2;
+const REPEATED_PERCENT_MAX: u32 = 85;
 
 /// A whole level falls to the next one below this percentage.
 const LOWERED_WHOLE_PERCENT: u32 = 90;
@@ -96,9 +109,12 @@ pub(super) struct Estimate {
     /// The share of the calls that the vendor refuses at any rate.
     #[n(10)]
     noise: u64,
-    /// The vendor has accepted only one call of the first burst. It may count the gap between calls, so whole levels do not help.
+    /// The vendor seems to count the gap between calls, so whole levels do not help.
     #[n(11)]
-    is_spaced: bool,
+    pub is_spaced: bool,
+    /// The mean of the last cycle, and the number of cycles in a row that have repeated the mean before them.
+    #[n(12)]
+    last_mean: (u64, u32),
 }
 
 /// The time in which each level is a whole number of calls per window.
@@ -112,20 +128,6 @@ struct WholeLevels {
     sustained: u64,
     #[n(2)]
     calls: Sample,
-}
-
-/// The calls that were granted after a refusal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Sample {
-    #[n(0)]
-    pub since: ClusterTime,
-    #[n(1)]
-    granted: u64,
-    #[n(2)]
-    refused: u64,
-    /// The cost of the calls that were not refused.
-    #[n(3)]
-    pub accepted: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -172,28 +174,6 @@ pub(super) enum Finding {
     Corrected(Sample),
 }
 
-impl Sample {
-    fn after(since: ClusterTime) -> Sample {
-        Sample { since, ..Sample::default() }
-    }
-
-    pub fn is_often_refused(self) -> bool {
-        3 * self.refused > self.granted
-    }
-
-    pub fn is_mostly_refused(self) -> bool {
-        2 * self.refused > self.granted
-    }
-
-    pub fn is_clearly_refused(self) -> bool {
-        self.refused >= THIN && self.is_often_refused()
-    }
-
-    pub fn mean(self, until: ClusterTime) -> u64 {
-        per_second(self.accepted, until.since(self.since))
-    }
-}
-
 impl Estimate {
     pub fn new(rate: u64, cause: Cause, now: ClusterTime) -> Estimate {
         Estimate {
@@ -209,7 +189,13 @@ impl Estimate {
             whole: None,
             noise: 0,
             is_spaced: false,
+            last_mean: (0, 0),
         }
+    }
+
+    /// Forgets all but whether the vendor allows bursts.
+    pub fn restart(&mut self, estimate: Estimate) {
+        *self = Estimate { is_spaced: self.is_spaced, ..estimate };
     }
 
     /// The estimate after a call was refused now and then, while the vendor accepted the rate `sustained`.
@@ -255,6 +241,9 @@ impl Estimate {
     }
 
     pub fn refused(&mut self, observed: Observed, now: ClusterTime) -> Finding {
+        if observed.peak.is_some() && self.is_sample_stray() {
+            self.score = 0;
+        }
         if self.score == 0 {
             (self.sample, self.is_sample_of_rise) = (Sample::after(now), observed.peak.is_some());
         }
@@ -268,19 +257,30 @@ impl Estimate {
         let is_dense = self.dense_score >= DENSE * REFUSAL + 10 * self.noise;
         let ends_rise = observed.names_wait && observed.peak.is_some() && self.noise == 0;
         self.is_sample_of_rise |= ends_rise;
+        if !is_dense && !ends_rise && !self.is_sample_complete() {
+            return Finding::Nothing;
+        }
+        let mean = ended.mean(now);
+        let is_repeated = self.repeats(mean) >= REPEATS && mean < share(observed.level, REPEATED_PERCENT_MAX);
         match (observed.peak, self.whole) {
-            _ if !is_dense && !ends_rise && !self.is_sample_complete() => return Finding::Nothing,
+            // A bucket refills during each wait that it names. So even a level that is far too high has only thin refusals.
+            _ if is_repeated && observed.names_wait && !self.is_spaced => {
+                *self = Estimate {
+                    false_peak: Some((observed.level, 0)),
+                    ..Estimate::new(mean, Cause::Thin, now)
+                }
+            }
             (Some(peak), _) if self.is_sample_of_rise && self.noise == 0 => self.confirm(peak, observed, now),
             _ if is_dense => {
                 self.lower(observed.recent.min(observed.peak.unwrap_or(observed.level)), Cause::Dense);
                 (self.whole, self.noise) = (None, 0);
             }
             // The refusals exceed the noise, so the pace has reached a limit.
-            _ if self.noise > 0 => *self = Estimate::after_thin_refusals(ended.mean(now), observed.step, now),
+            _ if self.noise > 0 => self.restart(Estimate::after_thin_refusals(mean, observed.step, now)),
             (_, Some(whole)) if self.level() <= share(whole.sustained, NOISE_LEVEL_PERCENT) => {
                 let noise = whole.calls.refused * REFUSAL / whole.calls.granted.max(1);
                 let rate = whole.sustained.saturating_add(whole.sustained / 8);
-                *self = Estimate::new(rate, Cause::Thin, now);
+                self.restart(Estimate::new(rate, Cause::Thin, now));
                 self.noise = noise.clamp(NOISE_MIN, NOISE_MAX);
                 return Finding::Noise;
             }
@@ -303,6 +303,20 @@ impl Estimate {
         matches!(self.cause, Cause::Rise { .. })
     }
 
+    /// Whether the sample has only a few refusals from the level, where they are expected. The refusals of a rise must not add to them.
+    fn is_sample_stray(&self) -> bool {
+        let are_expected = self.is_spaced || self.whole.is_some() && self.was_raised();
+        are_expected && !self.is_sample_of_rise && self.noise == 0 && self.score <= (THIN - 1) * REFUSAL
+    }
+
+    /// Records the mean of a cycle, and returns how many cycles in a row have repeated it.
+    fn repeats(&mut self, mean: u64) -> u32 {
+        let (last, repeats) = self.last_mean;
+        let is_same = mean.abs_diff(last) <= share(mean, SAME_MEAN_PERCENT);
+        self.last_mean = (mean, if is_same { repeats.saturating_add(1) } else { 0 });
+        self.last_mean.1
+    }
+
     fn is_sample_complete(&self) -> bool {
         let Sample { granted, refused, .. } = self.sample;
         match self.noise {
@@ -317,10 +331,19 @@ impl Estimate {
     }
 
     fn lower_after_thin_refusals(&mut self, Observed { level, step, .. }: Observed, now: ClusterTime) {
+        if let Cause::Rise { from, .. } = self.cause {
+            let is_small_excess = level.saturating_sub(from) <= share(from, SMALL_EXCESS_PERCENT);
+            self.is_spaced |= is_small_excess && self.sample.is_every_second_refused();
+        }
+        let least = match self.is_spaced {
+            true if self.sample.is_often_refused() => SPACED_OFTEN_PERCENT_MIN,
+            true => SPACED_PERCENT_MIN,
+            false => LOWERED_PERCENT_MIN,
+        };
         let above = if self.was_raised() { self.rounded() } else { level };
         let rate = match self.whole_step().filter(|step| level / step >= 2) {
             Some(step) => (share(above, LOWERED_WHOLE_PERCENT) / step).max(2) * step,
-            None => self.sample.mean(now).clamp(share(level, LOWERED_PERCENT_MIN), level),
+            None => self.sample.mean(now).clamp(share(level, least), level),
         };
         let whole = self.whole.get_or_insert(WholeLevels { step, sustained: 0, calls: Sample::after(now) });
         // A cycle after dense refusals begins with a long pause, so its mean says less than that of the latest calls.

@@ -11,9 +11,13 @@
 
 mod cycle;
 mod estimate;
+mod sample;
 
 pub(super) use self::cycle::Pacer;
-use self::estimate::{Cause, Estimate, THIN};
+use self::{
+    estimate::{Cause, Estimate},
+    sample::THIN,
+};
 use super::condition::{Condition, Rates, per_second, share};
 use crate::{
     log_version::LogVersion,
