@@ -204,13 +204,19 @@ impl Pacer {
     }
 
     /// Returns the pace that follows the pause. Refusals during the pause, and a longer pause, correct the estimate.
-    pub(super) fn plan(&mut self, (rates, recent): (Rates, u64), cost: u64, now: ClusterTime) -> Pace {
+    pub(super) fn plan(
+        &mut self,
+        (rates, recent): (Rates, u64),
+        has_accepted: bool,
+        cost: u64,
+        now: ClusterTime,
+    ) -> Pace {
         let Estimate { rate, cause, cycle, is_spaced, .. } = &mut self.estimate;
         // The recent calls are stored only for a little more than a window.
         if self.is_first && *cause == Cause::Dense && now.since(cycle.since) <= rates.window {
             let trial = share(rates.by_limits.unwrap_or_default(), TRIAL_PERCENT);
             let one_call = per_second(cost, rates.window);
-            *is_spaced = recent == one_call;
+            *is_spaced = has_accepted && recent == one_call;
             self.is_trial = recent <= one_call && recent < trial && (self.is_trial || self.pause <= PAUSE);
             *rate = if self.is_trial { trial } else { recent };
         }

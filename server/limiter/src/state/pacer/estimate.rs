@@ -53,13 +53,13 @@ const LOWERED_PERCENT_MIN: u32 = 75;
 const SPACED_PERCENT_MIN: u32 = 95;
 const SPACED_OFTEN_PERCENT_MIN: u32 = 90;
 
-/// A window refuses about a quarter of a level that exceeds an accepted rate by this percentage, and never half of it.
+/// A window refuses about a quarter of a level that exceeds an accepted rate by this percentage.
 const SMALL_EXCESS_PERCENT: u32 = 35;
 
 /// The means of two cycles are the same if they differ by at most this percentage.
 const SAME_MEAN_PERCENT: u32 = 4;
 
-/// If this many cycles in a row have repeated a mean of at most this percentage of the level, that mean is the vendor's rate.
+/// A mean below this percentage of the level is the vendor's rate if this many further cycles have had the same mean.
 const REPEATS: u32 = 2;
 const REPEATED_PERCENT_MAX: u32 = 85;
 
@@ -264,7 +264,7 @@ impl Estimate {
         let is_repeated = self.repeats(mean) >= REPEATS && mean < share(observed.level, REPEATED_PERCENT_MAX);
         match (observed.peak, self.whole) {
             // A bucket refills during each wait that it names. So even a level that is far too high has only thin refusals.
-            _ if is_repeated && observed.names_wait && !self.is_spaced => {
+            (None, _) if is_repeated && observed.names_wait && !self.is_spaced && self.noise == 0 => {
                 *self = Estimate {
                     false_peak: Some((observed.level, 0)),
                     ..Estimate::new(mean, Cause::Thin, now)
@@ -303,7 +303,7 @@ impl Estimate {
         matches!(self.cause, Cause::Rise { .. })
     }
 
-    /// Whether the sample has only a few refusals from the level, where they are expected. The refusals of a rise must not add to them.
+    /// Whether the sample has only the few refusals that jitter or other users cause at any level. A rise then starts its own sample.
     fn is_sample_stray(&self) -> bool {
         let are_expected = self.is_spaced || self.whole.is_some() && self.was_raised();
         are_expected && !self.is_sample_of_rise && self.noise == 0 && self.score <= (THIN - 1) * REFUSAL
@@ -386,11 +386,13 @@ impl Estimate {
         }
         // A rise that has passed the next level also speaks for it, unless it has only emptied a bucket far below the stated rate.
         let has_passed = |step: u64| {
-            peak >= self.rounded() + step && self.confirmations <= DOUBTED_RISES && self.rounded() >= full / 3
+            peak >= self.rounded().saturating_add(step)
+                && self.confirmations <= DOUBTED_RISES
+                && self.rounded() >= full / 3
         };
         let next_whole =
             self.whole_step().filter(|step| !was_clean || self.false_peak.is_none() || has_passed(*step));
-        let next_whole = next_whole.map(|step| full.min(self.rounded() + step));
+        let next_whole = next_whole.map(|step| full.min(self.rounded().saturating_add(step)));
         self.rate = next_whole.unwrap_or(from).max(match &mut self.false_peak {
             None => peak,
             Some((known, _)) if peak > known.saturating_add(*known / 4) => peak,

@@ -147,7 +147,8 @@ impl Condition {
     fn plan(&mut self, rates: Rates, cost: u64, now: ClusterTime) -> Option<ClusterTime> {
         let until = self.pacer.as_ref()?.paused_until;
         let recent = self.recent_rate(rates, until, now);
-        self.pace = Some(self.pacer.as_mut()?.plan((rates, recent), cost, now));
+        let has_accepted = self.load.accepted_rate(rates.window, until).is_some();
+        self.pace = Some(self.pacer.as_mut()?.plan((rates, recent), has_accepted, cost, now));
         Some(until)
     }
 }

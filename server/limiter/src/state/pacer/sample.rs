@@ -1,5 +1,7 @@
 //! The calls that were granted after a refusal, and how many of them the vendor refused.
 
+use std::ops::RangeInclusive;
+
 use minicbor::{Decode, Encode};
 
 use crate::{model::ClusterTime, state::condition::per_second};
@@ -7,8 +9,8 @@ use crate::{model::ClusterTime, state::condition::per_second};
 /// Fewer refusals than this can be chance.
 pub(super) const THIN: u64 = 3;
 
-/// The vendor refuses about every second call if it refuses at least this percentage.
-const EVERY_SECOND_PERCENT: u64 = 45;
+/// The vendor refuses about every second call if it refuses such a percentage. A full window refuses all calls for a while.
+const EVERY_SECOND_PERCENT: RangeInclusive<u64> = 45..=65;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Sample {
@@ -34,7 +36,7 @@ impl Sample {
 
     /// `refused` includes the call that began the sample, which `granted` leaves out.
     pub fn is_every_second_refused(self) -> bool {
-        100 * self.refused >= EVERY_SECOND_PERCENT * (self.granted + 1)
+        EVERY_SECOND_PERCENT.contains(&(100 * self.refused / (self.granted + 1)))
     }
 
     pub fn is_mostly_refused(self) -> bool {
