@@ -57,6 +57,9 @@ pub(crate) struct Probing {
     /// The rate at which the limit has probably gone. From there, each doubling takes a quarter of that time.
     #[n(2)]
     pub steep_from: u64,
+    /// The rate of the limits, for status output. `None` if the level is above it, or if no limit defines one.
+    #[n(3)]
+    pub stated: Option<u64>,
 }
 
 /// A stretch of the rise in which the rate grows linearly.
@@ -198,9 +201,10 @@ impl Pace {
     }
 
     pub(crate) fn status(&self, now: ClusterTime) -> Option<PaceStatus> {
+        let full_rate = self.probing.and_then(|probing| probing.stated).unwrap_or(self.full);
         (!self.is_over(now)).then(|| PaceStatus {
-            rate: self.rate(now).min(self.full),
-            full_rate: self.full,
+            rate: self.rate(now).min(full_rate),
+            full_rate,
             full_in: self.ends_at().since(now),
             next_in: self.wait(now),
             cause: self.cause,
@@ -327,6 +331,16 @@ mod tests {
         assert_eq!(minicbor::decode::<Pace>(&before).unwrap(), pace);
         let known = pace.because(PaceCause::Outage);
         assert_eq!(minicbor::decode::<Pace>(&minicbor::to_vec(&known).unwrap()).unwrap(), known);
+    }
+
+    #[test]
+    fn a_pace_that_rises_beyond_the_stated_rate_reports_the_stated_rate() {
+        let stated = Some(10 * MICROS);
+        let probing =
+            Probing { accepted: None, doubles_in: Nanos::from_secs(10), steep_from: 20 * MICROS, stated };
+        let pace = Pace::probing(ClusterTime(0), 9 * MICROS, 11 * MICROS, probing);
+        let status = pace.status(ClusterTime(2 * NANOS_PER_SECOND)).unwrap();
+        assert_eq!((status.rate, status.full_rate), (10 * MICROS, 10 * MICROS));
     }
 
     #[test]

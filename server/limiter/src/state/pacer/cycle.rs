@@ -315,7 +315,8 @@ impl Pacer {
         let doubles_in = doubles_in.min(rates.rules.pace_recovery);
         let accepted = Some(self.estimate.rate)
             .filter(|rate| !self.is_trial && rates.by_limits.is_none_or(|full| *rate <= full));
-        let probing = Probing { accepted, doubles_in, steep_from };
+        let stated = rates.by_limits.filter(|stated| level <= *stated);
+        let probing = Probing { accepted, doubles_in, steep_from, stated };
         let pace = Pace::probing(from, level, full, probing).level_for(self.level_ends.since(from));
         self.forgotten_at = pace.ends_at() + REMEMBERED_FOR;
         pace
