@@ -49,7 +49,7 @@ const SAMPLE_CALLS: u64 = 20;
 /// A sample of thin refusals lowers the estimate at most to this percentage of the level.
 const LOWERED_PERCENT_MIN: u32 = 75;
 
-/// The same at a vendor without bursts, if it refuses a few calls and if it refuses many.
+/// At a vendor without bursts, the estimate falls at most to these percentages, after a few refusals and after many.
 const SPACED_PERCENT_MIN: u32 = 95;
 const SPACED_OFTEN_PERCENT_MIN: u32 = 90;
 
