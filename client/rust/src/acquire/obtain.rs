@@ -25,7 +25,7 @@ use crate::{
     client::ResponseFuture,
     clock::{Expiry, SleepAwareInstant},
     error::{Error, Unusable},
-    permit::Permit,
+    permit::{IfExpired, Permit},
     transport::attempt::RpcFailure,
 };
 
@@ -163,8 +163,11 @@ async fn acquire_until_usable(
         // A permit that may be in use must be neither released nor passed to a caller that would release it.
         let may_be_in_use = may_be_used_by_another_worker(&acquire, &decision);
         let Some(usable_until) = handover_deadline(&decision) else { return decision };
-        // If no replacement would follow, the caller normally gets this last permit even if it has expired.
-        let must_withhold_if_expired = may_replace || acquire.options.fails_if_expired || may_be_in_use;
+        let must_withhold_if_expired = match acquire.options.if_expired {
+            IfExpired::Replace => may_replace || may_be_in_use,
+            IfExpired::ReplaceOrFail => true,
+            IfExpired::HandOver => false,
+        };
         if !must_withhold_if_expired {
             return decision;
         }

@@ -5,8 +5,12 @@ use std::{fmt, time::Duration};
 use tollgate_proto::v1::{self, Priority};
 
 use crate::{
-    acquire::alternative::Alternative, client::Client, clock::SleepAwareInstant, duration::to_wire,
-    error::Error, permit::HoldOptions,
+    acquire::alternative::Alternative,
+    client::Client,
+    clock::SleepAwareInstant,
+    duration::to_wire,
+    error::Error,
+    permit::{HoldOptions, IfExpired},
 };
 
 /// The maximum number of permit requests in one call of [`Client::acquire_each`].
@@ -68,7 +72,7 @@ impl Acquire {
             has_generated_id: true,
             is_tied_to_heartbeats: false,
             release_if_unknown: false,
-            fails_if_expired: false,
+            if_expired: IfExpired::Replace,
         };
 
         let deadline = client.deadline();
@@ -165,6 +169,14 @@ impl Acquire {
     /// Does not renew the lease in the background.
     pub fn without_renewal(mut self) -> Acquire {
         self.options.renew = false;
+        self
+    }
+
+    /// Returns the permit that the cluster granted to this request id, even if it has expired. The client then sends no release
+    /// and no request under another id. This is for tests that record what the cluster responds.
+    #[doc(hidden)]
+    pub fn without_replacement(mut self) -> Acquire {
+        self.options.if_expired = IfExpired::HandOver;
         self
     }
 

@@ -17,6 +17,7 @@ use crate::{
     },
     clock::SleepAwareInstant,
     error::Error,
+    permit::IfExpired,
 };
 
 /// Requests a permit, and retries after temporary failures. Returns a usable permit, or the result of another caller's call.
@@ -68,7 +69,7 @@ async fn usable_permit(request: &Acquire) -> Result<Coalesced, Error> {
     let admission = request.client.local_queues().enter(&request.request, request.wait_left()).await;
     let mut attempt =
         request.clone_with_same_id().wait_up_to(request.wait_left().saturating_sub(admission.waited));
-    attempt.options.fails_if_expired = true;
+    attempt.options.if_expired = IfExpired::ReplaceOrFail;
     match obtain::obtain_permit_or_result(attempt, UnaryCall).await {
         Err(Error::Denied(mut denial)) => {
             denial.waited += admission.waited;

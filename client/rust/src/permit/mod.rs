@@ -78,9 +78,18 @@ pub(crate) struct HoldOptions {
     /// Whether to find and release any granted permit if the cluster's response is lost. Set for callers that will not retry with
     /// the same request id.
     pub(crate) release_if_unknown: bool,
-    /// Decides what happens if permits keep arriving already expired. If true, the request fails. If false, the caller gets the
-    /// last expired permit.
-    pub(crate) fails_if_expired: bool,
+    pub(crate) if_expired: IfExpired,
+}
+
+/// What the client does with a permit that expires before its caller gets it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfExpired {
+    /// Replaces the permit. If the replacements keep expiring, the caller gets the last one.
+    Replace,
+    /// Replaces the permit. If the replacements keep expiring, the request fails.
+    ReplaceOrFail,
+    /// Gives the permit to the caller as it is.
+    HandOver,
 }
 
 impl Permit {

@@ -235,6 +235,25 @@ async fn a_request_whose_id_maps_to_an_expired_permit_is_retried_with_a_derived_
 }
 
 #[tokio::test]
+async fn without_replacement_two_requests_with_one_id_get_the_same_expired_permit() {
+    let node = FakeNode::start().await;
+    node.on_acquire(|request, request_number| {
+        let expired = permit_with_slot(&request.request_id, Duration::from_nanos(1));
+        granted(GrantedPermit { replayed: request_number > 1, ..expired })
+    });
+    let client = node.client();
+
+    for _ in 0..2 {
+        let request = client.acquire("r").request_id("shared").without_renewal().without_replacement();
+        assert_eq!(request.await.unwrap().detach(), "shared");
+    }
+    client.flush().await;
+    let state = node.state();
+    assert_eq!(state.acquire_requests.len(), 2);
+    assert!(state.releases.is_empty());
+}
+
+#[tokio::test]
 async fn a_permit_has_no_known_age_if_the_server_resent_an_earlier_grant() {
     let node = FakeNode::start().await;
     node.on_acquire(|_, request_number| {

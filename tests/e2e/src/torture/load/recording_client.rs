@@ -82,7 +82,9 @@ impl RecordingClient {
             .consumer(request.consumer.as_str())
             .priority(wire_priority(request.priority))
             .wait_up_to(duration(max_wait))
-            .without_renewal();
+            // The history must have every operation, so the client may start none of its own.
+            .without_renewal()
+            .without_replacement();
         for other in &request.alternatives {
             builder = builder.or(Alternative::new(other.resource.as_str()).cost(other.cost));
         }
