@@ -8,6 +8,7 @@ pub mod batch;
 mod graphql;
 mod head;
 pub mod invalidation;
+mod labels;
 mod params;
 pub mod sharing;
 mod spool;
@@ -139,7 +140,7 @@ impl Call {
 
     /// Derives the call's permit parameters and route settings again from the resource's current definition. Returns whether a
     /// new definition has changed the permit parameters.
-    pub async fn follow_definition(&mut self) -> Result<bool, Refusal> {
+    pub async fn refresh_params(&mut self) -> Result<bool, Refusal> {
         let upstream = &self.upstream;
         let instance = &self.instance;
         let current = instance.definition.refresh(&upstream.context.client, &instance.name);
@@ -215,7 +216,7 @@ impl Call {
             return None;
         }
         let rules = credential_rules(self.params.preset.as_deref());
-        Some(params::fingerprint(&self.head.target, &self.headers, rules))
+        Some(labels::fingerprint(&self.head.target, &self.headers, rules))
     }
 
     /// Fails if the caller's token was revoked while the call waited.

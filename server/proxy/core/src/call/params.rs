@@ -1,34 +1,21 @@
-//! Derives the parameters of a call's permit request. The caller's `Tollgate-*` headers override the route's settings, and the
-//! caller's token may restrict the consumer that either of them names.
-//!
-//! Labels select the limits that count a call: its operation (the kind of call), its consumer (who calls), and its subject (what
-//! it is about, such as a mailbox).
+//! Derives the parameters of a call's permit request. Its labels come from [`labels`](super::labels).
 //!
 //! A call reserves a *cost* on the limits that count requests, and an *amount* in each other unit (*dimension*), such as credits.
 //! A search may reserve a cost of 1 and an amount of 50 credits. Its response may then state what the vendor really charged.
 
 use std::sync::Arc;
 
-use http::{HeaderMap, StatusCode, Uri};
-use ring::digest::{Context, SHA256};
-use tollgate_client::{Scope, v1::CheckTokenResponse};
+use http::{HeaderMap, StatusCode};
 use tollgate_vendors::{
     batch::PartRequest,
-    credential::{CredentialRule, Placement},
     preset::Preset,
     route::{self, Match, endpoint},
     usage::UsageForm,
 };
 
-use super::{Head, Upload, batch::Batch, graphql};
+use super::{Head, Upload, batch::Batch, graphql, labels::permit_labels};
 use crate::{
-    credential::credential_rules,
-    parts::{
-        headers::{CREDENTIALS, media_type, text},
-        hex,
-        reason::Reason,
-        refusal::Refusal,
-    },
+    parts::{headers::media_type, refusal::Refusal},
     state::{
         cost::{LlmCall, QueryShape},
         definition::Definition,
@@ -36,12 +23,6 @@ use crate::{
         labels::Labels,
     },
 };
-
-/// The consumer of a call for which no header, route or token names one.
-const DEFAULT_CONSUMER: &str = "proxy";
-
-/// How many bytes of a credential's hash form its fingerprint.
-const FINGERPRINT_BYTES: usize = 6;
 
 /// The call's permit parameters and route settings, derived from one version of the resource's definition.
 #[derive(Clone)]
@@ -180,7 +161,7 @@ impl CallParams {
     }
 
     /// Whether the real cost in the response replaces what the call has reserved on this limit.
-    pub fn settles(&self, limit: &str) -> bool {
+    pub fn corrects_cost_on(&self, limit: &str) -> bool {
         // A limit that counts plain requests has an empty dimension.
         let dimension = self.route.amount.as_ref().map_or("", |(dimension, _)| dimension);
         let mut limits = self.definition.0.limits.iter();
@@ -207,37 +188,6 @@ fn treat_mutation_as_write(settings: &mut route::Settings, upload: &Upload) {
         settings.idempotent = Some(false);
         settings.read_only = Some(false);
     }
-}
-
-/// The labels that the call counts under, still without a cost.
-fn permit_labels(
-    instance: &Instance,
-    head: &Head,
-    headers: &HeaderMap,
-    upload: &Upload,
-    definition: &Definition,
-    route: &Match,
-    preset: Option<&Preset>,
-) -> Result<Labels, Refusal> {
-    let body_if_small = upload.data().filter(|data| data.len() <= route::BODY_BYTES_MAX).unwrap_or(&[]);
-    let token = head.bearer.as_ref().map(|bearer| &*bearer.token);
-    let consumer = choose_consumer(head.consumer.clone(), token, route.settings.consumer.as_ref())?;
-    let subject = match head.subject.clone().or(route.subject(body_if_small)) {
-        Some(subject) => subject,
-        None if definition.has_scope(Scope::Subject) => default_subject(instance, head, headers, preset),
-        None => String::new(),
-    };
-    // If the proxy forwards the caller's own credential, it does not know which of the resource's keys that is. Unless the
-    // caller names a key, count the call against the first key. This may grant too few permits, but never too many.
-    let default_key = if instance.credentials.is_empty() { definition.0.keys.first() } else { None };
-    Ok(Labels {
-        operation: route.operation.clone().unwrap_or_default(),
-        consumer,
-        subject,
-        key: head.key.as_ref().or(default_key).cloned().unwrap_or_default(),
-        priority: head.priority(route),
-        cost: None,
-    })
 }
 
 /// Measures the prompt of a call to an LLM.
@@ -303,65 +253,4 @@ fn amounts_to_reserve(
         }
     }
     amounts
-}
-
-/// The subject of a call that names none: a hash of the caller's credential. If the proxy sends its own credential instead, the
-/// vendor sees all callers as one user, so all calls get the subject `proxy`.
-fn default_subject(instance: &Instance, head: &Head, headers: &HeaderMap, preset: Option<&Preset>) -> String {
-    if !instance.credentials.is_empty() {
-        return "proxy".to_owned();
-    }
-    instance.upstream.warn_of_subject_from_credential();
-    fingerprint(&head.target, headers, credential_rules(preset))
-}
-
-/// The call's consumer: from its header, or else from its route, or else from its token.
-fn choose_consumer(
-    from_header: Option<String>,
-    token: Option<&CheckTokenResponse>,
-    from_route: Option<&String>,
-) -> Result<String, Refusal> {
-    // A token without a list of consumers allows all.
-    let allowed = token.map_or(&[][..], |token| &token.consumers);
-    let is_allowed = |consumer: &String| allowed.is_empty() || allowed.contains(consumer);
-    match from_header {
-        Some(from_header) if is_allowed(&from_header) => Ok(from_header),
-        Some(_) => {
-            let message = format!("Tollgate-Consumer: the token allows only {}", allowed.join(", "));
-            Err(Refusal::new(StatusCode::FORBIDDEN, Reason::NotPermitted, message))
-        }
-        None => {
-            let from_token = allowed.first().or(token.map(|token| &token.name));
-            // The caller has not chosen the route's consumer, so a forbidden one is skipped without an error.
-            let from_route = from_route.filter(|consumer| is_allowed(consumer));
-            Ok(from_route.or(from_token).map_or(DEFAULT_CONSUMER, String::as_str).to_owned())
-        }
-    }
-}
-
-/// A short hash that identifies the caller's credential without revealing it. `rules` name the vendor's own places for it.
-pub(super) fn fingerprint(target: &Uri, headers: &HeaderMap, rules: &[CredentialRule]) -> String {
-    let mut hash = Context::new(&SHA256);
-    // Ignore the authentication scheme, such as `Bearer` or `token`.
-    let secrets = CREDENTIALS.iter().filter_map(|name| text(headers, name)?.rsplit(' ').next());
-    for secret in secrets {
-        hash.update(secret.as_bytes());
-    }
-    for rule in rules {
-        match &rule.placement {
-            Placement::Header { name, .. } if !CREDENTIALS.contains(&name.as_str()) => {
-                for secret in headers.get_all(name) {
-                    hash.update(secret.as_bytes());
-                }
-            }
-            Placement::Query(name) => {
-                let query = form_urlencoded::parse(target.query().unwrap_or_default().as_bytes());
-                for (_, secret) in query.filter(|(key, _)| key == name) {
-                    hash.update(secret.as_bytes());
-                }
-            }
-            _ => {}
-        }
-    }
-    format!("credential-{}", hex(&hash.finish().as_ref()[..FINGERPRINT_BYTES]))
 }

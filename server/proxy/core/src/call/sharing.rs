@@ -17,10 +17,8 @@ pub struct Sharing {
     /// Set if identical calls may wait for this call's response.
     pub leader: Option<Leader>,
     /// How long the route caches the response.
-    pub keep_for: Option<Duration>,
-    /// The route sets `shared`, so the call's cache keys leave out its credentials, and different callers can get the same
-    /// response.
-    pub is_shared: bool,
+    pub cache_lifetime: Option<Duration>,
+    pub key_scope: KeyScope,
     /// Where the response will be cached. `None` if the call bypasses the cache, for example while a write to the same data is in
     /// flight.
     pub entry: Option<Box<Entry>>,
@@ -29,6 +27,16 @@ pub struct Sharing {
     pub coalesce_key: Option<String>,
     /// Set if the call changes the vendor's data. Dropping it invalidates the affected cached responses.
     pub write: Option<Write>,
+}
+
+/// Which callers get the same cache key for the same request.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum KeyScope {
+    /// The key includes the caller's credentials.
+    #[default]
+    OneCaller,
+    /// The key leaves them out, because the route sets `shared`.
+    AllCallers,
 }
 
 /// The cache key and version under which a call's response is cached.
@@ -58,12 +66,12 @@ impl Entry {
 
 impl Sharing {
     /// Whether a response that has found nothing is cached too.
-    pub fn keeps_misses(&self, route: &Settings) -> bool {
+    pub fn caches_misses(&self, route: &Settings) -> bool {
         self.entry.is_some() && route.cache_misses.is_some_and(|time| !time.is_zero())
     }
 
     /// Whether the response should be fully buffered, because the cache or a coalesced call needs a copy.
-    pub fn is_wanted(&self) -> bool {
+    pub fn needs_whole_response(&self) -> bool {
         self.entry.is_some() || self.leader.as_ref().is_some_and(Leader::has_followers)
     }
 }

@@ -87,7 +87,7 @@ impl Wait {
         })
     }
 
-    pub fn follow_route(&mut self, route: &route::Settings) {
+    pub fn use_max_wait_of(&mut self, route: &route::Settings) {
         self.configured_max = route.max_wait.unwrap_or(self.configured_max);
     }
 
@@ -178,7 +178,7 @@ impl Wait {
     }
 
     /// Whether the caller would probably time out before the response arrives, if the call were sent now.
-    pub fn is_too_late(&self) -> bool {
+    pub fn would_miss_estimated_timeout(&self) -> bool {
         let timeout = self.caller.and_then(|caller| self.upstream.hang_ups.timeout(caller));
         timeout.is_some_and(|timeout| self.latest_send_time(timeout) <= Instant::now())
     }
@@ -191,12 +191,12 @@ impl Wait {
             && self.arrived.elapsed() > wait_within(timeout, self.upstream.response_times.mean(endpoint))
     }
 
-    /// Waits until the caller would probably time out before a response arrives (see [`is_too_late`](Wait::is_too_late)). The
-    /// proxy may infer the caller's timeout during this wait.
+    /// Waits until the caller would probably time out before a response arrives. The proxy may infer the caller's timeout
+    /// during this wait.
     pub async fn sleep_until_too_late(&self) {
         let Some(caller) = self.caller else { return std::future::pending().await };
         let mut changes = self.upstream.hang_ups.changes(caller);
-        while !self.is_too_late() {
+        while !self.would_miss_estimated_timeout() {
             let timeout = self.upstream.hang_ups.timeout(caller);
             // Without a known timeout, sleep longer than any call can wait, so that only a new estimate wakes the loop.
             let wake_at =
@@ -213,7 +213,7 @@ impl Wait {
     ///
     /// Returns whether the call may go on: true if there is no estimate, or if the caller has stayed and so disproved it. Returns
     /// false if the call's deadline comes first, and immediately if the estimate is already confirmed.
-    pub async fn test_timeout(&self) -> Result<bool, Refusal> {
+    pub async fn try_to_outlast_estimated_timeout(&self) -> Result<bool, Refusal> {
         let Some(caller) = self.caller else { return Ok(true) };
         let hang_ups = &self.upstream.hang_ups;
         if hang_ups.confirmed_timeout(caller).is_some() {

@@ -113,17 +113,19 @@ impl Write {
         }
     }
 
-    /// Records the end of an attempt. The attempt stays in doubt if its status means that the vendor may apply it later.
-    /// `status` is `None` if the request was never sent.
-    pub fn record_result(&mut self, status: Option<StatusCode>) {
-        let may_still_apply = |status: StatusCode| {
-            status.is_server_error()
-                || matches!(status, StatusCode::ACCEPTED | StatusCode::REQUEST_TIMEOUT)
-                || (self.starts_job && status.is_success())
-        };
-        if !status.is_some_and(may_still_apply) {
+    /// Records the response to an attempt. The attempt stays in doubt if its status means that the vendor may apply it later.
+    pub fn record_response(&mut self, status: StatusCode) {
+        let may_still_apply = status.is_server_error()
+            || matches!(status, StatusCode::ACCEPTED | StatusCode::REQUEST_TIMEOUT)
+            || (self.starts_job && status.is_success());
+        if !may_still_apply {
             self.attempts_in_doubt -= 1;
         }
+    }
+
+    /// Records that an attempt has not left the proxy after all.
+    pub fn record_unsent(&mut self) {
+        self.attempts_in_doubt -= 1;
     }
 
     /// Reports the end of the write to the cluster, so that stale cached responses are invalidated before the caller gets its

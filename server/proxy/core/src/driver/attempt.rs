@@ -22,7 +22,7 @@ use crate::{
     credential::Grant,
     parts::{body::Buffered, reason::Reason, refusal::Refusal},
     phase::{
-        meter::Meter,
+        meter::{ErrorSearch, Meter},
         send::{self, Exchange, Journal, SendOutcome, read},
         share,
         turn::{self, Acquired, Ticket, credit},
@@ -211,8 +211,7 @@ impl Attempts {
         token_fate: TokenFate,
     ) -> Attempt {
         if let Some(mut meter) = meter_refused_batch(call, &response, &failure.judgement) {
-            let has_body_ended = true;
-            Box::pin(ticket.report_findings(&mut meter, has_body_ended)).await;
+            Box::pin(ticket.report_findings(meter.take_final_findings())).await;
         }
         let result = Ok(Exchange::without_permit(response));
         if token_fate == TokenFate::Unchanged {
@@ -317,7 +316,7 @@ impl Attempts {
 
 /// Serves the cached response that the cluster has returned instead of a permit.
 async fn serve_cached(call: &mut Call, result: SharedResult) -> Attempt {
-    let Some(response) = Box::pin(share::load(call, result)).await else {
+    let Some(response) = Box::pin(share::serve_from_cluster(call, result)).await else {
         // The cached response could not be loaded.
         return Attempt::RetryAfter(Duration::ZERO);
     };
@@ -339,8 +338,7 @@ fn meter_refused_batch(
     if !is_refused_batch {
         return None;
     }
-    let may_hide_errors = false;
-    let mut meter = Meter::of(call, response.status(), response.headers(), may_hide_errors)?;
+    let mut meter = Meter::of(call, response.status(), response.headers(), ErrorSearch::Unneeded)?;
     if let Some(data) = response.body().whole() {
         meter.feed(data);
     }

@@ -6,6 +6,8 @@
 //! An `Answer` is a response in the form in which it is sent to the cluster. A *refusal* is a rate limit error, and *figures* are
 //! the vendor's numbers about its limits, such as the points that remain. The vendor's *preset* says where to find all these.
 
+mod settle;
+
 use std::{mem, sync::Arc};
 
 use http::{HeaderMap, StatusCode};
@@ -39,6 +41,14 @@ pub struct Meter {
     decoder: Decoder,
     reader: BodyReader,
     found: ScanState,
+}
+
+/// Whether a body still has to be searched for errors. That alone is a reason to meter it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ErrorSearch {
+    Pending,
+    /// The body has been searched already, or is neither JSON nor an event stream.
+    Unneeded,
 }
 
 /// What the response has shown so far.
@@ -95,12 +105,11 @@ pub struct Settlement {
 
 impl Meter {
     /// Creates a meter. Returns `None` if there is nothing to extract from this response, or if it cannot be decompressed.
-    /// `may_hide_errors` says that the body has not been searched for a refusal yet.
     pub fn of(
         call: &Call,
         status: StatusCode,
         headers: &HeaderMap,
-        may_hide_errors: bool,
+        error_search: ErrorSearch,
     ) -> Option<Box<Meter>> {
         let CallParams { route, preset, usage, .. } = &call.params;
         let is_batch = route.batch == Some(true) || media_type(headers).starts_with("multipart/");
@@ -108,7 +117,7 @@ impl Meter {
             Some(preset) if is_batch => preset.batch.as_ref(),
             _ => None,
         };
-        let must_search_errors = may_hide_errors && call.params.may_hide_errors(status);
+        let must_search_errors = error_search == ErrorSearch::Pending && call.params.may_hide_errors(status);
         let has_cost = usage.is_some() || call.params.is_cost_stated();
         let is_worth_reading =
             has_figures_in_body(&call.params) || must_search_errors || has_cost || batch_format.is_some();
@@ -175,14 +184,17 @@ impl Meter {
         self.found.is_rejected = true;
     }
 
-    /// The findings since the last call of this method. Refused parts of a batch are held back until `has_ended`, so that each
-    /// group is reported once.
-    pub fn take_findings(&mut self, has_ended: bool) -> Vec<Finding> {
+    /// Takes the new findings while the body is still being read. Refused parts of a batch are held back, so that each group is
+    /// reported once.
+    pub fn take_findings_so_far(&mut self) -> Vec<Finding> {
+        mem::take(&mut self.found.unreported)
+    }
+
+    /// Takes all remaining findings, once no more of the body will be read.
+    pub fn take_final_findings(&mut self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if has_ended {
-            for part in mem::take(&mut self.found.refused_parts) {
-                findings.push(self.finding_for(part));
-            }
+        for part in mem::take(&mut self.found.refused_parts) {
+            findings.push(self.finding_for(part));
         }
         findings.append(&mut self.found.unreported);
         findings
@@ -288,145 +300,6 @@ impl Meter {
             // The group already has a refusal that waits at least as long.
             Some(_) => {}
             None => found.refused_parts.push(refused),
-        }
-    }
-
-    /// Ends the reading, and learns from the result for later calls. `is_complete` says that the whole body was read.
-    pub fn settle(mut self: Box<Meter>, is_complete: bool) -> Settlement {
-        let cost = self.charged_cost(is_complete);
-        self.learn_query_cost(cost);
-        let answer = self.take_answer(cost);
-        let mut settlement = Settlement { answer, amounts: Vec::new(), background: None };
-        let Some(form) = &self.params.usage else { return settlement };
-        let tally = &self.found.tally;
-        let llm = self.params.llm.as_deref();
-
-        // Ignore an input of 0 unless this is an ordinary LLM call, because a background job reports 0 tokens until it is done.
-        let is_foreground = llm.is_some_and(|llm_call| !llm_call.prompt.is_background);
-        let mut tokens = tally.tokens(form).filter(|tokens| tokens.input > 0 || is_foreground);
-        // If the response states no tokens, estimate them from its text. Failing that, it is free if the route has `usage_optional`.
-        if tokens.is_none() {
-            if is_foreground
-                && let Some(llm_call) = llm
-                && let Some(text_tokens) = tally.output_by_text()
-            {
-                settlement.amounts = self.estimate_amounts(llm_call, text_tokens, is_complete);
-                return settlement;
-            }
-            if is_complete && self.params.route.usage_optional == Some(true) {
-                tokens = Some(Tokens { input: 0, output: 0 });
-            }
-        }
-
-        match (llm, tokens) {
-            (Some(llm_call), Some(tokens)) => {
-                self.learn_tokens(llm_call, tokens);
-                settlement.amounts = self.amounts_with_limits(llm_call, tokens);
-            }
-            // The vendor has done no work, so refund all that was reserved.
-            (Some(_), None) if self.found.is_rejected => {
-                settlement.amounts = self.params.amounts.iter().map(|(name, _)| (name.clone(), 0)).collect();
-            }
-            (Some(llm_call), None) if llm_call.prompt.is_background => {
-                settlement.background = tally.id.clone().map(|id| (id, llm_call.clone()));
-            }
-            // This call sent no prompt but its response states tokens, so it may have fetched the result of a background job.
-            (None, Some(tokens)) => self.settle_background_call(tokens),
-            // The real amounts are unknown, so the reservation stays debited.
-            (_, None) => {}
-        }
-        settlement
-    }
-
-    /// The amounts of a response that states no tokens. `text_tokens` is the output as estimated from the response's text.
-    fn estimate_amounts(
-        &self,
-        llm_call: &LlmCall,
-        text_tokens: u64,
-        is_complete: bool,
-    ) -> Vec<(String, u64)> {
-        let prompts = &self.instance.upstream.prompts;
-        let estimate = prompts.estimate(llm_call);
-        // The model may have continued after a stream that broke off.
-        let output = if is_complete { text_tokens } else { text_tokens.max(estimate.output) };
-        let tokens = Tokens { input: self.found.early_input.unwrap_or(estimate.input), output };
-        if is_complete {
-            prompts.learn_output(llm_call, tokens, self.found.tally.id.clone());
-        }
-        self.amounts_with_limits(llm_call, tokens)
-    }
-
-    /// Releases the permit of the earlier background call whose response this call has fetched.
-    fn settle_background_call(&self, tokens: Tokens) {
-        let upstream = &self.instance.upstream;
-        let Some(response_id) = &self.found.tally.id else { return };
-        let Some((permit_id, llm_call)) = upstream.prompts.take_background(response_id) else { return };
-        self.learn_tokens(&llm_call, tokens);
-        with_amounts(upstream.context.client.release(permit_id), self.amounts_with_limits(&llm_call, tokens))
-            .detach();
-    }
-
-    fn learn_tokens(&self, llm_call: &LlmCall, tokens: Tokens) {
-        let prompts = &self.instance.upstream.prompts;
-        prompts.learn_input(llm_call, tokens.input, self.found.early_input);
-        prompts.learn_output(llm_call, tokens, self.found.tally.id.clone());
-    }
-
-    /// The tokens in each dimension that has a limit.
-    fn amounts_with_limits(&self, llm_call: &LlmCall, tokens: Tokens) -> Vec<(String, u64)> {
-        llm_call
-            .amounts(tokens)
-            .into_iter()
-            .filter(|(name, _)| self.params.definition.max_amount(name).is_some())
-            .collect()
-    }
-
-    /// The cost that the response states, or else the cost of its results if the vendor charges by result.
-    fn charged_cost(&self, is_complete: bool) -> Option<u64> {
-        if self.found.stated_cost.is_some() {
-            return self.found.stated_cost;
-        }
-        let route = &self.params.route;
-        let counts_results = matches!(route.stated_cost, Some(StatedCost::Results(_)));
-        let has_all_results = is_complete && self.found.last_excerpt.is_some() && self.answer.status() < 300;
-        if counts_results && has_all_results { Some(route.cost_of(self.reader.count())) } else { None }
-    }
-
-    /// Whether the vendor has rejected the call, by a 4xx status or in the body.
-    fn is_call_rejected(&self) -> bool {
-        (400..500).contains(&self.answer.status()) || self.found.is_rejected
-    }
-
-    /// If the call is a GraphQL query, records how much similar queries should reserve.
-    fn learn_query_cost(&self, cost: Option<u64>) {
-        let Some(shape) = self.params.query else { return };
-        if let Some(upfront_cost) = self.found.upfront_cost.or(cost) {
-            self.instance.queries.learn(shape, upfront_cost);
-        } else if !self.is_call_rejected() && self.answer.status() < 300 {
-            // The query succeeded without stating a cost. Record the route's default, because queries of unknown cost run only
-            // one at a time.
-            let cost_of_one_item = self.params.route.cost_of(1);
-            self.instance.queries.learn(shape, cost_of_one_item);
-        }
-    }
-
-    /// Takes the report for the cluster, and adds the call's cost and any rate limit figures from the body.
-    fn take_answer(&mut self, mut cost: Option<u64>) -> Answer {
-        let route = &self.params.route;
-        let found = &self.found;
-        // A rejected call is free, unless the vendor states a cost.
-        if cost.is_none() && self.is_call_rejected() && self.params.is_cost_stated() {
-            cost = Some(0);
-        }
-        let mut answer = mem::take(&mut self.answer);
-        if let Some(cost) = cost {
-            answer = answer.stated_cost(route.amount.as_ref().map(|(dimension, _)| dimension.as_str()), cost);
-        }
-        // Attach the body's figures, unless the body had an error, which was already reported as a finding.
-        let has_figures = has_figures_in_body(&self.params);
-        match &found.last_excerpt {
-            Some(excerpt) if has_figures && found.first_error.is_none() => answer.body(excerpt.to_string()),
-            _ => answer,
         }
     }
 }

@@ -55,7 +55,7 @@ pub async fn admit(
 
     let head = Head::read(upstream, &parts, &base, bearer)?;
     let route = head.route(upstream, &definition);
-    wait.follow_route(&route.settings);
+    wait.use_max_wait_of(&route.settings);
     let upload = read_body(upstream, &head, &mut parts, body, &route, &wait).await?;
     Ok(AdmittedRequest { parts, head, route, instance, upload, definition, wait })
 }
@@ -81,7 +81,7 @@ async fn admit_by_model(
 
     let mut head = Head::read(upstream, &parts, base, bearer)?;
     let route = head.route(upstream, &template);
-    wait.follow_route(&route.settings);
+    wait.use_max_wait_of(&route.settings);
     let upload = read_body(upstream, &head, &mut parts, body, &route, &wait).await?;
     // Look up the vendor's request format, which says where to find the model's name.
     let format_name = route.settings.model.as_ref().or(route.settings.usage.as_ref());

@@ -44,7 +44,7 @@ impl Rewriter {
     /// Rewrites the links in a small, decoded body. Returns `None` if there is no link to rewrite.
     pub fn whole(links: Links, plain: &[u8]) -> Option<Vec<u8>> {
         let mut scanner = LinkScanner::new(links);
-        let rewritten = [scanner.feed(plain), scanner.finish()].concat();
+        let rewritten = [scanner.feed(plain), scanner.take_held_bytes()].concat();
         scanner.has_changed.then_some(rewritten)
     }
 
@@ -75,7 +75,7 @@ impl Rewriter {
     pub fn finish(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         self.decoder.finish()?;
-        self.encoder.feed(&self.scanner.finish(), &mut out)?;
+        self.encoder.feed(&self.scanner.take_held_bytes(), &mut out)?;
         self.encoder.finish(&mut out)?;
         Ok(out)
     }
@@ -84,9 +84,7 @@ impl Rewriter {
 /// A minimal JSON tokenizer that copies its input to its output, and replaces the strings that are links to the vendor.
 struct LinkScanner {
     links: Links,
-    is_in_string: bool,
-    /// The previous byte was a backslash that escapes the next one.
-    is_escaped: bool,
+    position: Position,
     /// The JSON string that is being read or was read last, with its quotes. Empty if it is too long.
     string: Vec<u8>,
     /// The current string may be a link, so it is withheld from the output until it ends.
@@ -97,6 +95,14 @@ struct LinkScanner {
     /// has one bit, and the lowest bit belongs to the innermost level.
     pagination_stack: u128,
     has_changed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    OutsideString,
+    InString,
+    /// In a string, where the next byte is escaped.
+    AfterBackslash,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,8 +120,7 @@ impl LinkScanner {
     fn new(links: Links) -> LinkScanner {
         LinkScanner {
             links,
-            is_in_string: false,
-            is_escaped: false,
+            position: Position::OutsideString,
             string: Vec::new(),
             is_held: false,
             field: Field::Other,
@@ -127,7 +132,7 @@ impl LinkScanner {
     fn feed(&mut self, mut data: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(data.len());
         while let Some((&byte, rest)) = data.split_first() {
-            if self.is_in_string {
+            if self.position != Position::OutsideString {
                 data = self.read_in_string(data, &mut out);
                 continue;
             }
@@ -150,7 +155,7 @@ impl LinkScanner {
             Field::Link => is_inside_pagination_field,
             Field::Other => false,
         };
-        self.is_in_string = true;
+        self.position = Position::InString;
         self.string.clear();
         self.string.push(b'"');
         if !self.is_held {
@@ -178,16 +183,18 @@ impl LinkScanner {
 
     /// Consumes `data` inside a JSON string, through the next quote or backslash. Returns the rest of `data`.
     fn read_in_string<'d>(&mut self, data: &'d [u8], out: &mut Vec<u8>) -> &'d [u8] {
-        let was_escaped = mem::take(&mut self.is_escaped);
         // An escaped byte is consumed alone, and cannot end the string.
-        let end =
-            if was_escaped { 1 } else { memchr2(b'"', b'\\', data).map_or(data.len(), |index| index + 1) };
+        if self.position == Position::AfterBackslash {
+            self.position = Position::InString;
+            self.append(&data[..1], out);
+            return &data[1..];
+        }
+        let end = memchr2(b'"', b'\\', data).map_or(data.len(), |index| index + 1);
         self.append(&data[..end], out);
         match data[end - 1] {
-            _ if was_escaped => {}
-            b'\\' => self.is_escaped = true,
+            b'\\' => self.position = Position::AfterBackslash,
             b'"' => {
-                self.is_in_string = false;
+                self.position = Position::OutsideString;
                 if mem::take(&mut self.is_held) {
                     self.output_held_string(out);
                 }
@@ -212,7 +219,7 @@ impl LinkScanner {
         if is_buffering && self.string.len() + part.len() <= HELD_BYTES_MAX {
             self.string.extend(part);
         } else {
-            out.extend(self.finish());
+            out.extend(self.take_held_bytes());
             self.string.clear();
         }
         if !self.is_held {
@@ -221,7 +228,7 @@ impl LinkScanner {
     }
 
     /// Returns the bytes that are still withheld from the output.
-    fn finish(&mut self) -> Vec<u8> {
+    fn take_held_bytes(&mut self) -> Vec<u8> {
         if mem::take(&mut self.is_held) { self.string.clone() } else { Vec::new() }
     }
 }

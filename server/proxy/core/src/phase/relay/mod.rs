@@ -7,11 +7,9 @@ mod rewrite;
 mod stream;
 mod uncounted;
 
-use std::time::Duration;
-
 use http::{Response, StatusCode, header, response::Parts};
 use http_body_util::BodyExt;
-use tollgate_client::{Observe, Outcome, Release};
+use tollgate_client::{Observation, Observe, Outcome, Release};
 use tollgate_vendors::preset::BODY_BYTES_MAX;
 
 use self::{health::StreamHealth, json::Rewriter, links::Links, rewrite::rewrite_body, stream::Stream};
@@ -23,7 +21,11 @@ use crate::{
         gzip::Coding,
         headers::{is_event_stream, is_json},
     },
-    phase::{meter::Meter, send::Exchange},
+    phase::{
+        meter::{ErrorSearch, Meter},
+        send::{Exchange, ResultToShare},
+        turn::Ticket,
+    },
     state::health::Source,
 };
 
@@ -36,54 +38,25 @@ pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
     // Several calls can share one permit that the proxy fetched in advance. Only the first of them reports its success to the
     // cluster, so the other calls have nothing left to release or report.
     let ticket = ticket.filter(|ticket| ticket.claim_report());
-    // The ticket until its release, with the status and headers to report. They are copied before any link is rewritten.
-    let mut unreleased = ticket.map(|ticket| (ticket, response.observe()));
+    let unreleased =
+        ticket.map(|ticket| Unreleased { ticket, observation: response.observe(), shared_result });
     let (mut head, mut body) = response.into_parts();
     adapt_head(call, &mut head);
 
     let coding = if is_full_success(head.status) { Coding::of(&head.headers) } else { None };
+    let mut ticket = None;
     let mut meter = None;
-    if unreleased.is_some() {
+    if let Some(unreleased) = unreleased {
         meter = create_meter(call, &head, &body, coding);
         if is_full_success(head.status) {
             // Warn if this is an LLM call whose route does not count its tokens.
             uncounted::warn_once(call);
         }
-    }
-
-    if let Some(data) = body.whole() {
-        // The response is complete, so release the permit now.
-        match (unreleased.take(), meter.take()) {
-            (Some((ticket, _)), Some(mut meter)) => {
-                meter.feed(data);
-                let is_complete = true;
-                ticket.report_findings(&mut meter, is_complete).await;
-                ticket.settle(Outcome::Ok, meter.settle(is_complete), |release| {
-                    with_shared_result(release, shared_result)
-                });
-            }
-            (Some((ticket, observation)), None) => {
-                ticket.end_and_report(observation, |release| with_shared_result(release, shared_result))
-            }
-            (None, _) => {}
-        }
-    } else {
-        // Release the permit while the body is still streaming, unless the call holds a slot or its LLM tokens are being counted.
-        // After an early release, window limits may stop counting the call sooner.
-        if let Some((ticket, observation)) =
-            unreleased.take_if(|(ticket, _)| !ticket.holds_slots() && meter.is_none())
-        {
-            ticket.end_and_report(observation, |release| with_shared_result(release, shared_result));
-        }
-        // If the permit stays, report the headers now, and keep the meter from reporting them again at the end.
-        if let Some((ticket, observation)) = &unreleased {
-            ticket.report_in_background(observation);
-        }
-        if let Some(meter) = &mut meter {
-            meter.omit_standard_headers();
+        match body.whole() {
+            Some(data) => unreleased.release_after_whole_body(data, meter.take()).await,
+            None => ticket = unreleased.release_or_keep_for_stream(meter.as_deref_mut()),
         }
     }
-    let ticket = unreleased.map(|(ticket, _)| ticket);
 
     let rewriter = match coding {
         Some(coding) if may_have_links(call, &head) => rewrite_body(call, &mut head, &mut body, coding).await,
@@ -102,6 +75,47 @@ pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
     }
     let health = track_stream_health(call, &mut head, &body);
     Response::from_parts(head, Stream { body, ticket, meter, rewriter, health }.start())
+}
+
+/// A ticket, with the details that its release will send to the cluster.
+struct Unreleased {
+    ticket: Box<Ticket>,
+    /// The response's status and headers, from before any link is rewritten.
+    observation: Observation,
+    shared_result: Option<ResultToShare>,
+}
+
+impl Unreleased {
+    /// Releases the permit, with the real cost that the meter finds in `body`.
+    async fn release_after_whole_body(self, body: &[u8], meter: Option<Box<Meter>>) {
+        let Some(mut meter) = meter else { return self.release_unmetered() };
+        meter.feed(body);
+        self.ticket.report_findings(meter.take_final_findings()).await;
+        let is_complete = true;
+        let settlement = meter.settle(is_complete);
+        self.ticket
+            .settle(Outcome::Ok, settlement, |release| with_shared_result(release, self.shared_result));
+    }
+
+    /// Returns the ticket if the call holds a slot or is metered. Otherwise releases the permit before the body has arrived, so
+    /// that window limits may stop counting the call sooner.
+    fn release_or_keep_for_stream(self, meter: Option<&mut Meter>) -> Option<Box<Ticket>> {
+        if !self.ticket.holds_slots() && meter.is_none() {
+            self.release_unmetered();
+            return None;
+        }
+        // Report the headers now, and keep the meter from reporting them again at the end.
+        self.ticket.report_in_background(&self.observation);
+        if let Some(meter) = meter {
+            meter.omit_standard_headers();
+        }
+        Some(self.ticket)
+    }
+
+    fn release_unmetered(self) {
+        let Unreleased { ticket, observation, shared_result } = self;
+        ticket.end_and_report(observation, |release| with_shared_result(release, shared_result));
+    }
 }
 
 /// Adapts the response's HTTP version and headers for the caller.
@@ -131,7 +145,8 @@ fn create_meter(call: &Call, head: &Parts, body: &Buffered, coding: Option<Codin
     let was_searched =
         coding == Some(Coding::Identity) && body.whole().is_some_and(|data| data.len() <= BODY_BYTES_MAX);
     let may_hide_errors = is_event_stream(&head.headers) || (is_json(&head.headers) && !was_searched);
-    Meter::of(call, head.status, &head.headers, may_hide_errors)
+    let error_search = if may_hide_errors { ErrorSearch::Pending } else { ErrorSearch::Unneeded };
+    Meter::of(call, head.status, &head.headers, error_search)
 }
 
 /// Whether the body may have links that should point to the proxy.
@@ -166,9 +181,9 @@ fn links(call: &Call) -> Links {
 }
 
 /// Attaches the serialized response to the release, so that the cluster can serve it to identical calls for the given time.
-fn with_shared_result(release: Release, shared_result: Option<(Vec<u8>, Duration)>) -> Release {
+fn with_shared_result(release: Release, shared_result: Option<ResultToShare>) -> Release {
     match shared_result {
-        Some((result, time)) => release.result(result).keep_result_for(time),
+        Some(result) => release.result(result.bytes).keep_result_for(result.lifetime),
         None => release,
     }
 }

@@ -47,18 +47,9 @@ pub async fn rewrite_body(
         return None;
     }
 
-    // Rewrite a small body in memory. Each `?` leaves it unchanged. If the result does not fit in memory, go on to streaming.
+    // Rewrite a small body in memory. If the result does not fit in memory, go on to streaming.
     if let Some(plain) = body.whole().and_then(|data| coding.decode(data, IN_MEMORY_BYTES_MAX)) {
-        let rewritten = if is_json(headers) {
-            // Most bodies do not mention the vendor's host, and need no scan.
-            memmem::find(&plain, call.instance.origin.authority().host().as_bytes())?;
-            Rewriter::whole(links(call), &plain)?
-        } else {
-            links(call).rewrite_xml(str::from_utf8(&plain).ok()?)?.into_bytes()
-        };
-        let mut encoder = coding.encoder();
-        let mut encoded = Vec::new();
-        encoder.feed(&rewritten, &mut encoded).and_then(|()| encoder.finish(&mut encoded)).ok()?;
+        let encoded = rewrite_and_encode(call, headers, &plain, coding)?;
         let free_allowance = FRAME_BYTES;
         let mut memory = call.upstream.context.capacities.responses.reserve(free_allowance);
         if memory.try_grow_to(encoded.len() as u64) {
@@ -84,6 +75,21 @@ pub async fn rewrite_body(
     }
     mark_changed(headers);
     Some(Rewriter::new(links(call), coding))
+}
+
+/// Rewrites a decoded body, and encodes it again. `None` if the body must stay unchanged, usually because it has no links.
+fn rewrite_and_encode(call: &Call, headers: &HeaderMap, plain: &[u8], coding: Coding) -> Option<Vec<u8>> {
+    let rewritten = if is_json(headers) {
+        // Most bodies do not mention the vendor's host, and need no scan.
+        memmem::find(plain, call.instance.origin.authority().host().as_bytes())?;
+        Rewriter::whole(links(call), plain)?
+    } else {
+        links(call).rewrite_xml(str::from_utf8(plain).ok()?)?.into_bytes()
+    };
+    let mut encoder = coding.encoder();
+    let mut encoded = Vec::new();
+    encoder.feed(&rewritten, &mut encoded).and_then(|()| encoder.finish(&mut encoded)).ok()?;
+    Some(encoded)
 }
 
 /// Removes the headers that a rewrite invalidates. A weak ETag stays, because it does not promise identical bytes and conditional

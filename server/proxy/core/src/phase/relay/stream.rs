@@ -21,9 +21,19 @@ use crate::{
 /// A response is aborted if its caller reads nothing for this long.
 const CALLER_READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends body frames to the caller. `None` marks the end of a complete body. If the channel closes without it, the body was
-/// truncated.
-type FrameSender = mpsc::Sender<Option<Frame<Bytes>>>;
+/// A message to the caller's body. If the channel closes before `End`, the body was truncated.
+enum Forwarded {
+    Frame(Frame<Bytes>),
+    End,
+}
+
+impl Forwarded {
+    fn data(data: Bytes) -> Forwarded {
+        Forwarded::Frame(Frame::data(data))
+    }
+}
+
+type FrameSender = mpsc::Sender<Forwarded>;
 
 /// The body could not be forwarded completely.
 struct Aborted;
@@ -53,17 +63,15 @@ impl Stream {
                 let outcome = if is_complete || has_caller_left { Outcome::Ok } else { Outcome::Unknown };
                 match self.meter {
                     Some(mut meter) => {
-                        let has_ended = true;
-                        ticket.report_findings(&mut meter, has_ended).await;
+                        ticket.report_findings(meter.take_final_findings()).await;
                         ticket.settle(outcome, meter.settle(is_complete), |release| release);
                     }
                     None => ticket.end(outcome, |release| release),
                 }
             }
             if is_complete {
-                let end_of_body = None;
                 // Nothing is left to do if the caller has gone.
-                let _ = send(&frames, end_of_body).await;
+                let _ = send(&frames, Forwarded::End).await;
             }
         });
         body_from_channel(received)
@@ -81,17 +89,16 @@ impl Stream {
 
             if let Some((meter, ticket)) = self.meter.as_mut().zip(self.ticket.as_ref()) {
                 meter.feed(&data);
-                let has_ended = false;
-                ticket.report_findings(meter, has_ended).await;
+                ticket.report_findings(meter.take_findings_so_far()).await;
             }
             if let Some(rewriter) = &mut self.rewriter {
                 for step in data.chunks(rewriter.step_bytes) {
                     let rewritten = rewriter.feed(step).map_err(|_| Aborted)?;
-                    send(frames, Some(Frame::data(rewritten.into()))).await?;
+                    send(frames, Forwarded::data(rewritten.into())).await?;
                     yield_now().await;
                 }
             } else {
-                send(frames, Some(Frame::data(data))).await?;
+                send(frames, Forwarded::data(data)).await?;
             }
             if let Some(health) = &mut self.health {
                 health.data_passed();
@@ -103,10 +110,10 @@ impl Stream {
         }
         if let Some(rewriter) = &mut self.rewriter {
             let rest = rewriter.finish().map_err(|_| Aborted)?;
-            send(frames, Some(Frame::data(rest.into()))).await?;
+            send(frames, Forwarded::data(rest.into())).await?;
         }
         match trailers {
-            Some(trailers) => send(frames, Some(trailers)).await,
+            Some(trailers) => send(frames, Forwarded::Frame(trailers)).await,
             None => Ok(()),
         }
     }
@@ -146,17 +153,20 @@ impl Stream {
 }
 
 /// The caller's body, which yields the frames from a [`FrameSender`].
-fn body_from_channel(received: mpsc::Receiver<Option<Frame<Bytes>>>) -> Body {
+fn body_from_channel(received: mpsc::Receiver<Forwarded>) -> Body {
     let received_frames = stream::try_unfold(received, |mut received| async move {
-        let frame = received.recv().await.ok_or("the vendor's response broke off")?;
-        Ok::<_, BoxError>(frame.map(|frame| (frame, received)))
+        match received.recv().await {
+            Some(Forwarded::Frame(frame)) => Ok(Some((frame, received))),
+            Some(Forwarded::End) => Ok(None),
+            None => Err(BoxError::from("the vendor's response broke off")),
+        }
     });
     StreamBody::new(received_frames).boxed_unsync()
 }
 
 /// Sends a frame to the caller. Fails if the caller has disconnected or stopped reading.
-async fn send(frames: &FrameSender, frame: Option<Frame<Bytes>>) -> Result<(), Aborted> {
-    match timeout(CALLER_READ_TIMEOUT, frames.send(frame)).await {
+async fn send(frames: &FrameSender, message: Forwarded) -> Result<(), Aborted> {
+    match timeout(CALLER_READ_TIMEOUT, frames.send(message)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(Aborted),
     }

@@ -16,9 +16,16 @@ pub struct Exchange {
     pub response: Response<Buffered>,
     /// `None` if the call had no permit, or if the permit was already released, as it is after a failure.
     pub ticket: Option<Box<Ticket>>,
-    /// A serialized response to store in the cluster when the permit is released, and its time to live. Identical calls in other
-    /// proxies then get this response instead of calling the vendor.
-    pub shared_result: Option<(Vec<u8>, Duration)>,
+    /// The result to store in the cluster when the permit is released.
+    pub shared_result: Option<ResultToShare>,
+}
+
+/// A response that the cluster gives to identical calls in other proxies, which then need not call the vendor.
+pub struct ResultToShare {
+    /// The serialized response. Empty if those calls must go to the vendor themselves.
+    pub bytes: Vec<u8>,
+    /// How long the cluster keeps the response.
+    pub lifetime: Duration,
 }
 
 impl Exchange {

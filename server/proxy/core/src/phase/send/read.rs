@@ -26,7 +26,7 @@ use crate::{
         gzip::Coding,
         headers::{self, is_event_stream, is_json},
     },
-    phase::meter::Meter,
+    phase::meter::{ErrorSearch, Meter},
 };
 
 /// The size and time limits for buffering a response that is cached, is shared with other calls, or may list rejected records.
@@ -60,7 +60,7 @@ struct BufferLimit {
 }
 
 /// Buffers the start of a response, or all of it. This is no `async fn`, so that the future does not borrow the call.
-pub fn ahead(
+pub fn buffer_response(
     call: &Call,
     response: Response<MaskedBody<Incoming>>,
 ) -> impl Future<Output = Result<Response<Buffered>, BoxError>> + use<> {
@@ -102,7 +102,7 @@ fn buffer_limit(call: &Call, status: StatusCode, headers: &HeaderMap, length: Op
         ERROR
     } else if is_event_stream(headers) {
         UNBUFFERED
-    } else if call.sharing.is_wanted() || may_list_rejected_records {
+    } else if call.sharing.needs_whole_response() || may_list_rejected_records {
         SHARED
     } else if may_have_links && length.is_some() {
         DOCUMENT
@@ -124,7 +124,7 @@ pub fn judge(call: &Call, response: &Response<Buffered>) -> (Judgement, Option<A
     let judgement = call.judge(status, headers, body.as_deref());
     let small_body = body.as_deref().filter(|body| body.len() <= BODY_BYTES_MAX);
     // Do not treat a 404 as a failure if the route caches "not found" responses.
-    let is_cached_miss = status == StatusCode::NOT_FOUND && call.sharing.keeps_misses(&call.params.route);
+    let is_cached_miss = status == StatusCode::NOT_FOUND && call.sharing.caches_misses(&call.params.route);
     if is_cached_miss || !has_failed(call, status, &judgement, small_body) {
         return (judgement, None);
     }
@@ -158,8 +158,7 @@ fn answer_with_cost(
 ) -> Answer {
     let status = response.status();
     // `judge` has already searched the body for errors.
-    let may_hide_errors = false;
-    match Meter::of(call, status, headers, may_hide_errors) {
+    match Meter::of(call, status, headers, ErrorSearch::Unneeded) {
         Some(mut meter) if call.params.is_cost_stated() => {
             if let Some(data) = response.body().whole() {
                 meter.feed(data);

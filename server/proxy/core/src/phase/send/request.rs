@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
-use hyper::client::conn::TrySendError;
+use hyper::{body::Incoming, client::conn::TrySendError};
 use tokio::time::{Instant, sleep};
 use tollgate_client::Observation;
 use tollgate_net::root_cause;
@@ -16,6 +16,7 @@ use crate::{
     credential::{AttachedCredential, CredentialError, Grant, credential_rules},
     parts::{body::Buffered, reason::Reason, refusal::Refusal},
     phase::turn::{InFlight, Ticket},
+    state::instance::Instance,
 };
 
 /// Before a call requests its permit, it waits at most this long for a connection to the vendor to open.
@@ -83,7 +84,6 @@ pub async fn send(
     journal: Option<&mut (dyn Journal + '_)>,
 ) -> SendOutcome {
     let instance = call.instance.clone();
-    let upstream = &instance.upstream;
     if let Err(refusal) = check_before_send(call).await {
         return SendOutcome::NotSent(refusal);
     }
@@ -107,48 +107,58 @@ pub async fn send(
     *request.headers_mut() = headers;
 
     // The ticket and `write`, which invalidates cached reads, both track whether the vendor may be working on the request.
-    ticket.sent(call);
+    ticket.record_sent(call);
     if let Some(write) = &mut call.sharing.write {
         write.record_sent();
     }
     let began = Instant::now();
-    let timeout = upstream.context.settings.vendor_timeout;
     call.wait.sent_at = Some(began);
-    let mut in_flight = InFlight::new(call, ticket, Box::pin(connection.try_send_request(request)));
+    let in_flight = InFlight::new(call, ticket, Box::pin(connection.try_send_request(request)));
+    let response = match wait_for_head(in_flight, &instance).await {
+        Ok(Ok(response)) => response,
+        Err(given_up) => return given_up,
+        Ok(Err(error)) => return handle_send_error(call, ticket, error),
+    };
+
+    record_response_head(call, ticket, response.status(), began);
+    instance.pool.reuse(connection, announced_timeout(response.headers()));
+    // The mask hides the credential if the vendor echoes it.
+    let response = match read::buffer_response(call, attached.mask.apply(response)).await {
+        Ok(response) => response,
+        Err(error) => return broken_connection(call, &root_cause(&*error)),
+    };
+    if response.body().whole().is_some() {
+        ticket.record_vendor_done();
+    }
+    SendOutcome::Answered(response)
+}
+
+/// The response with its body still unread, or the connection's error.
+type ConnectionResult = Result<Response<Incoming>, TrySendError<Request<Buffered>>>;
+
+/// Waits for the response's headers. Gives up if the permit's lease is lost, or if the vendor takes too long.
+async fn wait_for_head(
+    mut in_flight: InFlight<'_>,
+    instance: &Instance,
+) -> Result<ConnectionResult, SendOutcome> {
+    let timeout = instance.upstream.context.settings.vendor_timeout;
     let answered = tokio::select! {
         biased;
         answered = &mut in_flight.response => answered,
         () = in_flight.ticket.lost() => {
             in_flight.end();
             let refusal = Refusal::new(StatusCode::BAD_GATEWAY, Reason::LeaseLost, "the call was stopped: its slot is lost");
-            return SendOutcome::Failed(Observation::Failed, refusal);
+            return Err(SendOutcome::Failed(Observation::Failed, refusal));
         }
         () = sleep(timeout) => {
             in_flight.time_out();
             let message = format!("{} did not respond within {timeout:?}", instance.origin);
             let refusal = Refusal::new(StatusCode::GATEWAY_TIMEOUT, Reason::VendorTimeout, message);
-            return SendOutcome::Failed(Observation::Unanswered, refusal);
+            return Err(SendOutcome::Failed(Observation::Unanswered, refusal));
         }
     };
     in_flight.end();
-
-    match answered {
-        Ok(response) => {
-            record_response_head(call, ticket, response.status(), began);
-            instance.pool.reuse(connection, announced_timeout(response.headers()));
-            // The mask hides the credential if the vendor echoes it.
-            match read::ahead(call, attached.mask.apply(response)).await {
-                Ok(response) => {
-                    if response.body().whole().is_some() {
-                        ticket.mark_vendor_done();
-                    }
-                    SendOutcome::Answered(response)
-                }
-                Err(error) => broken_connection(call, &root_cause(&*error)),
-            }
-        }
-        Err(error) => handle_send_error(call, ticket, error),
-    }
+    Ok(answered)
 }
 
 /// Adds the proxy's credential for `key` to a request. Adds nothing if the proxy forwards the caller's own credential.
@@ -169,9 +179,9 @@ fn attach_credential(
 
 /// Records that the response headers have arrived, and how long that took.
 fn record_response_head(call: &mut Call, ticket: &mut Ticket, status: StatusCode, sent_at: Instant) {
-    ticket.response_began();
+    ticket.record_response_began();
     if let Some(write) = &mut call.sharing.write {
-        write.record_result(Some(status));
+        write.record_response(status);
     }
 
     let upstream = &call.instance.upstream;
@@ -179,7 +189,7 @@ fn record_response_head(call: &mut Call, ticket: &mut Ticket, status: StatusCode
     upstream.counts.vendor_seconds.observe(took.as_secs_f64());
     // An unusually slow response may mean that the request reached the vendor late, and was counted late there.
     if let Some(delay) = upstream.response_times.record(&call.params.endpoint, took) {
-        ticket.may_have_been_delayed(delay);
+        ticket.record_delay(delay);
     }
 }
 
@@ -192,10 +202,9 @@ fn handle_send_error(
     // If hyper hands the request back, nothing was sent, because the vendor had closed the idle connection. Restore the
     // body for the next attempt.
     if let Some(unsent) = error.take_message() {
-        ticket.mark_vendor_done();
+        ticket.record_vendor_done();
         if let Some(write) = &mut call.sharing.write {
-            let status = None;
-            write.record_result(status);
+            write.record_unsent();
         }
         call.upload.put_back(unsent.into_body());
         return SendOutcome::NeedsNewPermit;
@@ -203,7 +212,7 @@ fn handle_send_error(
     let error = error.into_error();
     // In hyper, a "user" error comes from the sending side, such as a caller that aborts its upload.
     if error.is_user() {
-        ticket.mark_vendor_done();
+        ticket.record_vendor_done();
         return SendOutcome::Failed(Observation::Failed, call.upload.failure().unwrap_or_else(body_aborted));
     }
     broken_connection(call, &root_cause(&error))

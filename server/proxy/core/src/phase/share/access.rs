@@ -7,7 +7,7 @@ use http::{
 
 use super::key;
 use crate::{
-    call::Call,
+    call::{Call, sharing::KeyScope},
     parts::{body::Buffered, headers::list},
     state::cache::{Header, StoredResponse},
 };
@@ -31,8 +31,8 @@ pub fn copy(call: &Call, response: &Response<Buffered>) -> Option<StoredResponse
         response.status().is_success() && !list(response.headers(), CACHE_CONTROL).any(is_private);
     // On a `shared` route, callers with different credentials have the same cache key. So a response that does not suit them all
     // records its owner, as a hash that covers the credentials. An empty owner means no restriction.
-    let needs_owner = call.sharing.is_shared && !suits_all;
-    let owner = if needs_owner { key::of_owner(call).to_vec() } else { Vec::new() };
+    let needs_owner = call.sharing.key_scope == KeyScope::AllCallers && !suits_all;
+    let owner = if needs_owner { key::owner_hash(call).to_vec() } else { Vec::new() };
     Some(StoredResponse {
         status,
         headers: headers.collect(),
@@ -51,5 +51,5 @@ pub fn is_for(stored: &StoredResponse, call: &Call) -> bool {
         return false;
     }
     let is_for_anyone = stored.owner.is_empty();
-    is_for_anyone || stored.owner == key::of_owner(call)
+    is_for_anyone || stored.owner == key::owner_hash(call)
 }

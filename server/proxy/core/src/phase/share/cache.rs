@@ -1,6 +1,6 @@
 //! The response cache, for routes that enable it.
 //!
-//! Each proxy stores responses on its own [`disk`](super::disk), and asks the cluster before each use whether they are still
+//! Each proxy stores responses on its own disk, and asks the cluster before each use whether they are still
 //! valid. Small responses are also stored in the cluster as shared results, so that one vendor call serves all proxies.
 //!
 //! Each invalidation raises the cache's *version* in the cluster. A response is stored with the version from before its call, and
@@ -27,12 +27,15 @@ use super::{
     serve,
 };
 use crate::{
-    call::{Call, sharing::Entry},
+    call::{
+        Call,
+        sharing::{Entry, KeyScope},
+    },
     credential::instance_of,
     parts::{body::Buffered, refusal::Refusal},
     phase::{
         relay::{self, HasLinks},
-        send::Exchange,
+        send::{Exchange, ResultToShare},
     },
     state::{
         cache::{Lookup, Record, StoredResponse},
@@ -54,8 +57,10 @@ const BLOCKED_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Invalidates the call's cached response in all proxies.
 pub async fn invalidate(call: &Call) -> Result<(), Refusal> {
-    let prefix = key::of_cache(call, &key::of_call(call));
-    call.wait.unless_shutdown(client(call).invalidate_results(&call.instance.name, &prefix)).await??;
+    let prefix = key::in_cluster(call, &key::response_hash(call));
+    call.wait
+        .unless_shutdown(cluster_client(call).invalidate_results(&call.instance.name, &prefix))
+        .await??;
     Ok(())
 }
 
@@ -63,18 +68,18 @@ pub async fn invalidate(call: &Call) -> Result<(), Refusal> {
 /// `call.sharing`, where an `entry` of `None` disables caching for this call.
 ///
 /// Returns the cache key's generation, a value that changes each time that key is invalidated.
-pub async fn check(call: &mut Call) -> Result<String, Refusal> {
-    let hash = key::of_call(call);
+pub async fn prepare_entry(call: &mut Call) -> Result<String, Refusal> {
+    let hash = key::response_hash(call);
     let request =
-        CheckCacheRequest { resource: call.instance.name.to_string(), key: key::of_cache(call, &hash) };
+        CheckCacheRequest { resource: call.instance.name.to_string(), key: key::in_cluster(call, &hash) };
 
     // `None` if the cluster is too old to validate responses on disk.
-    let mut validity = call.wait.unless_shutdown(client(call).check_cache(request.clone())).await??;
+    let mut validity = call.wait.unless_shutdown(cluster_client(call).check_cache(request.clone())).await??;
     if let Some(time) =
         blocked_for(validity).filter(|time| *time <= BLOCKED_WAIT_MAX.min(call.wait.remaining()))
     {
         call.wait.unless_shutdown(sleep(time)).await?;
-        validity = call.wait.unless_shutdown(client(call).check_cache(request.clone())).await??;
+        validity = call.wait.unless_shutdown(cluster_client(call).check_cache(request.clone())).await??;
     }
     call.upstream.last_failure.cluster_answered();
     let generation = validity.map_or(0, |validity| validity.oldest_valid_version).to_string();
@@ -95,7 +100,7 @@ fn blocked_for(validity: Option<CheckCacheResponse>) -> Option<Duration> {
 }
 
 /// Looks for a valid response on this proxy's disk.
-pub async fn read(call: &mut Call) -> Result<LookupResult, Refusal> {
+pub async fn read_from_disk(call: &mut Call) -> Result<LookupResult, Refusal> {
     let Some(disk) = call.upstream.context.disk.get() else { return Ok(LookupResult::Nothing) };
     let Some(lookup) = disk_lookup(call) else { return Ok(LookupResult::Nothing) };
     let Some(hit) = call.wait.until(Instant::now() + disk_timeout(call), disk.read(lookup)).await?.flatten()
@@ -121,7 +126,7 @@ pub async fn read(call: &mut Call) -> Result<LookupResult, Refusal> {
     Ok(found)
 }
 
-/// The conditions that a response on disk must meet. `None` if [`check`] has not learned which versions are valid.
+/// The conditions that a response on disk must meet. `None` if [`prepare_entry`] has not learned which versions are valid.
 fn disk_lookup(call: &Call) -> Option<Lookup> {
     let entry = call.sharing.entry.as_ref()?;
     let validity = entry.validity.as_ref()?;
@@ -131,28 +136,28 @@ fn disk_lookup(call: &Call) -> Option<Lookup> {
         versions: validity.oldest_valid_version..=validity.version,
         // The route's cache lifetime may have been shortened since the response was stored.
         stored_since: clock::unix_seconds()
-            .saturating_sub(call.sharing.keep_for.unwrap_or_default().as_secs()),
+            .saturating_sub(call.sharing.cache_lifetime.unwrap_or_default().as_secs()),
     })
 }
 
 /// Decodes a cached response that the cluster returned instead of a permit. Returns `None` if the call cannot use it and needs
 /// its own permit.
-pub async fn load(call: &mut Call, result: SharedResult) -> Option<Response<Buffered>> {
+pub async fn serve_from_cluster(call: &mut Call, result: SharedResult) -> Option<Response<Buffered>> {
     // Clear the key, so that a further permit request gets a permit instead of this result again.
     call.sharing.coalesce_key = None;
     let is_fresh = |stored: &StoredResponse| lifetime(call, stored).is_some_and(|time| result.age <= time);
     let stored = StoredResponse::decode(Bytes::from(result.bytes)).ok().filter(is_fresh)?;
     match serve(call, stored.clone(), Source::Cache) {
         LookupResult::Response(mut response) => {
-            write(call, stored, result.age).await;
+            write_to_disk(call, stored, result.age).await;
             response.headers_mut().insert(AGE, result.age.as_secs().into());
             Some(response)
         }
         // The cached response is for other credentials. Switch to a cache key that includes this call's credentials, so that this
         // call's response does not replace it.
         LookupResult::Private => {
-            call.sharing.is_shared = false;
-            let hash = key::of_call(call);
+            call.sharing.key_scope = KeyScope::OneCaller;
+            let hash = key::response_hash(call);
             if let Some(entry) = &mut call.sharing.entry {
                 entry.hash = hash;
             }
@@ -170,7 +175,7 @@ pub async fn store(call: &Call, exchange: &mut Exchange) {
         return;
     }
     // Unless the response can be shared, an empty result tells other proxies to call the vendor themselves.
-    let mut shared_result = (Vec::new(), UNSHARED_FOR);
+    let mut shared_result = ResultToShare { bytes: Vec::new(), lifetime: UNSHARED_FOR };
     if fits_entry(call, &exchange.response)
         && let Some(mut stored) = access::copy(call, &exchange.response)
     {
@@ -180,10 +185,10 @@ pub async fn store(call: &Call, exchange: &mut Exchange) {
         {
             stored.has_links = relay::has_links(call, &exchange.response).await;
             if stored.encoded_len() <= RESULT_BYTES_MAX {
-                shared_result = (stored.encode_to_vec(), time);
+                shared_result = ResultToShare { bytes: stored.encode_to_vec(), lifetime: time };
             }
             let age = Duration::ZERO;
-            write(call, stored, age).await;
+            write_to_disk(call, stored, age).await;
         }
     }
     exchange.shared_result = if call.sharing.coalesce_key.is_some() { Some(shared_result) } else { None };
@@ -192,7 +197,8 @@ pub async fn store(call: &Call, exchange: &mut Exchange) {
 /// Whether the response belongs under the cache key that was computed before the call was sent.
 fn fits_entry(call: &Call, response: &Response<Buffered>) -> bool {
     // The cache key includes the vendor credential, whose file may have changed while the call waited.
-    let is_key_unchanged = call.sharing.entry.as_ref().is_some_and(|entry| entry.hash == key::of_call(call));
+    let is_key_unchanged =
+        call.sharing.entry.as_ref().is_some_and(|entry| entry.hash == key::response_hash(call));
     // The vendor may return a record with a different id than the caller asked for, as it does for merged contacts. A later write
     // to the returned id would not invalidate this cache entry.
     let is_other_record = call.params.records.as_ref().is_some_and(|records| {
@@ -205,15 +211,15 @@ fn fits_entry(call: &Call, response: &Response<Buffered>) -> bool {
 fn lifetime(call: &Call, stored: &StoredResponse) -> Option<Duration> {
     let time = if stored.is_miss {
         // A "not found" is kept for the shorter time, and not at all if either is `None`.
-        call.sharing.keep_for.min(call.params.route.cache_misses)
+        call.sharing.cache_lifetime.min(call.params.route.cache_misses)
     } else {
-        call.sharing.keep_for
+        call.sharing.cache_lifetime
     };
     time.filter(|time| !time.is_zero())
 }
 
 /// Writes a response to the cache on disk. Stops waiting for the disk after [`disk_timeout`].
-pub fn write(call: &Call, stored: StoredResponse, age: Duration) -> impl Future<Output = ()> + use<> {
+pub fn write_to_disk(call: &Call, stored: StoredResponse, age: Duration) -> impl Future<Output = ()> + use<> {
     let record = disk_record(call, stored, age);
     let disk = call.upstream.context.disk.get().cloned();
     let time = disk_timeout(call);
@@ -259,6 +265,6 @@ fn disk_timeout(call: &Call) -> Duration {
 }
 
 /// A client of the cluster whose requests time out at this call's deadline for the cluster.
-pub fn client(call: &Call) -> Client {
+pub fn cluster_client(call: &Call) -> Client {
     call.upstream.context.client.clone().with_deadline(call.wait.cluster_deadline() - Instant::now())
 }

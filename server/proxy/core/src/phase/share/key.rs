@@ -7,7 +7,7 @@
 use ring::digest::{Context, SHA256};
 
 use crate::{
-    call::Call,
+    call::{Call, sharing::KeyScope},
     parts::{
         headers::{CREDENTIALS, is_irrelevant},
         hex,
@@ -24,9 +24,8 @@ pub fn has_credential(call: &Call) -> bool {
     !call.instance.credentials.is_empty() || call.headers.keys().any(|name| is_credential(name.as_str()))
 }
 
-/// Hashes the request and the extra strings in `more`. `is_shared` leaves the caller's credentials out, so that different callers
-/// get the same hash.
-fn hash(call: &Call, is_shared: bool, more: &[&str]) -> Hash {
+/// Hashes the request and the extra strings in `more`.
+fn hash(call: &Call, scope: KeyScope, more: &[&str]) -> Hash {
     let mut hash = Context::new(&SHA256);
     let mut add = |part: &[u8]| {
         // The length keeps "ab", "c" apart from "a", "bc".
@@ -42,12 +41,12 @@ fn hash(call: &Call, is_shared: bool, more: &[&str]) -> Hash {
     // Only calls whose body is in memory are cached or coalesced.
     add(call.upload.data().unwrap_or_default());
 
-    for (name, value) in relevant_headers(call, is_shared) {
+    for (name, value) in relevant_headers(call, scope) {
         add(name.as_bytes());
         add(value);
     }
 
-    if !is_shared {
+    if scope == KeyScope::OneCaller {
         // An empty string separates the headers from the credentials, because no header name is empty.
         add(b"");
         add(caller_identity(call).as_bytes());
@@ -56,7 +55,7 @@ fn hash(call: &Call, is_shared: bool, more: &[&str]) -> Hash {
     // Hash the vendor credentials and the version of the tenant's last removal. A new customer that reuses a tenant's name
     // differs in one of them, and so cannot get the former customer's responses.
     let has_credentials_per_tenant = call.upstream.credentials.is_none();
-    if !is_shared || has_credentials_per_tenant {
+    if scope == KeyScope::OneCaller || has_credentials_per_tenant {
         for secret in call.instance.credentials.identities() {
             add(secret.as_bytes());
         }
@@ -67,9 +66,10 @@ fn hash(call: &Call, is_shared: bool, more: &[&str]) -> Hash {
     hash.finish().as_ref().try_into().expect("a SHA-256 hash has 32 bytes")
 }
 
-/// The headers that may affect the response, sorted by name. `is_shared` leaves credentials out.
-fn relevant_headers(call: &Call, is_shared: bool) -> Vec<(&str, &[u8])> {
-    let is_left_out = |name: &str| is_irrelevant(name) || (is_shared && is_credential(name));
+/// The headers that may affect the response, sorted by name.
+fn relevant_headers(call: &Call, scope: KeyScope) -> Vec<(&str, &[u8])> {
+    let is_left_out =
+        |name: &str| is_irrelevant(name) || (scope == KeyScope::AllCallers && is_credential(name));
     // The headers include `Host`, which identifies the origin.
     let headers = call.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     let mut headers: Vec<_> = headers.filter(|(name, _)| !is_left_out(name)).collect();
@@ -88,28 +88,27 @@ fn caller_identity(call: &Call) -> &str {
 }
 
 /// The hash that identifies a call's cached response. Calls with the same hash may share that response.
-pub fn of_call(call: &Call) -> Hash {
-    hash(call, call.sharing.is_shared, &[])
+pub fn response_hash(call: &Call) -> Hash {
+    hash(call, call.sharing.key_scope, &[])
 }
 
-/// Hashes the call together with its credentials. Unlike [`of_call`], it includes the credentials even on a route that shares
+/// Hashes the call together with its credentials. Unlike [`response_hash`], it includes the credentials even on a route that shares
 /// responses between callers.
-pub fn of_owner(call: &Call) -> Hash {
-    let is_shared = false;
-    hash(call, is_shared, &[])
+pub fn owner_hash(call: &Call) -> Hash {
+    hash(call, KeyScope::OneCaller, &[])
 }
 
 /// The hash by which identical calls in flight are merged into one vendor call. It includes the consumer and priority, so that an
 /// urgent call never waits for a less urgent call. It includes `generation`, which changes with each cache invalidation, so that
 /// a call never waits for a call that began before an invalidation.
-pub fn of_flight(call: &Call, generation: &str) -> Hash {
+pub fn flight_hash(call: &Call, generation: &str) -> Hash {
     let labels = &call.params.labels;
-    hash(call, call.sharing.is_shared, &[&labels.consumer, labels.priority.as_str_name(), generation])
+    hash(call, call.sharing.key_scope, &[&labels.consumer, labels.priority.as_str_name(), generation])
 }
 
 /// The key under which the cluster caches the call's response: its path's [`prefix`], and the call's hash. Writes
 /// invalidate by prefix. Lookups that cost credits have a prefix of their own, so that writes leave them cached.
-pub fn of_cache(call: &Call, hash: &Hash) -> String {
+pub fn in_cluster(call: &Call, hash: &Hash) -> String {
     let prefix = if call.params.route.is_paid_lookup() {
         prefix::PAID_LOOKUPS.to_owned()
     } else {

@@ -13,9 +13,9 @@ pub mod repeat;
 
 use http::{Method, Response, header};
 
-pub use self::{cache::load, record_ids::other_written_ids};
+pub use self::{cache::serve_from_cluster, record_ids::other_written_ids};
 use crate::{
-    call::Call,
+    call::{Call, sharing::KeyScope},
     parts::{body::Buffered, headers::lists, refusal::Refusal},
     phase::send::Exchange,
     state::{
@@ -39,8 +39,8 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
     let is_comparable = call.upload.data().is_some()
         && call.head.method != Method::HEAD
         && !has_cache_directive(call, "no-store");
-    call.sharing.keep_for = call.params.route.cache.filter(|time| !time.is_zero() && is_comparable);
-    let may_use_cache = call.sharing.keep_for.is_some();
+    call.sharing.cache_lifetime = call.params.route.cache.filter(|time| !time.is_zero() && is_comparable);
+    let may_use_cache = call.sharing.cache_lifetime.is_some();
     let may_coalesce = is_comparable && call.head.method == Method::GET;
     if !may_use_cache && !may_coalesce {
         return Ok(None);
@@ -48,11 +48,14 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
 
     // On a `shared` route, all callers have one cache key. If the response there is private to another caller, look once more
     // under a key that includes this caller's credentials.
-    call.sharing.is_shared = call.params.route.shared == Some(true);
+    call.sharing.key_scope =
+        if call.params.route.shared == Some(true) { KeyScope::AllCallers } else { KeyScope::OneCaller };
     loop {
-        match find_under_key(call, wants_fresh(call)).await? {
+        match find_under_key(call).await? {
             LookupResult::Response(response) => return Ok(Some(response)),
-            LookupResult::Private if call.sharing.is_shared => call.sharing.is_shared = false,
+            LookupResult::Private if call.sharing.key_scope == KeyScope::AllCallers => {
+                call.sharing.key_scope = KeyScope::OneCaller;
+            }
             LookupResult::Private | LookupResult::Nothing => return Ok(None),
         }
     }
@@ -69,16 +72,17 @@ fn wants_fresh(call: &Call) -> bool {
         || lists(&call.headers, header::PRAGMA, "no-cache")
 }
 
-/// Does one lookup under the call's current cache key. With `wants_fresh`, first invalidates the cached response.
-async fn find_under_key(call: &mut Call, wants_fresh: bool) -> Result<LookupResult, Refusal> {
+/// Does one lookup under the call's current cache key. First invalidates that key if the caller wants a fresh response.
+async fn find_under_key(call: &mut Call) -> Result<LookupResult, Refusal> {
+    let wants_fresh = wants_fresh(call);
     // This changes with each invalidation, so that the call does not join a call that began before one. Empty without a cache.
     let mut generation = String::new();
-    if call.sharing.keep_for.is_some() {
+    if call.sharing.cache_lifetime.is_some() {
         if wants_fresh {
             Box::pin(cache::invalidate(call)).await?;
         }
-        generation = Box::pin(cache::check(call)).await?;
-        match Box::pin(cache::read(call)).await? {
+        generation = Box::pin(cache::prepare_entry(call)).await?;
+        match Box::pin(cache::read_from_disk(call)).await? {
             LookupResult::Nothing => {}
             found => return Ok(found),
         }
@@ -86,7 +90,7 @@ async fn find_under_key(call: &mut Call, wants_fresh: bool) -> Result<LookupResu
     if wants_fresh {
         return Ok(LookupResult::Nothing);
     }
-    lead_or_follow_identical_call(call, key::of_flight(call, &generation)).await
+    lead_or_follow_identical_call(call, key::flight_hash(call, &generation)).await
 }
 
 /// Waits for the response to an identical call in flight. If there is no such call, registers this call as the *leader*, which

@@ -42,12 +42,12 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
     if skip_for.is_zero() || !is_skippable(call) {
         return Ok(None);
     }
-    call.sharing.keep_for = Some(skip_for.saturating_sub(ROUNDING));
+    call.sharing.cache_lifetime = Some(skip_for.saturating_sub(ROUNDING));
 
     lead_or_follow_equal_write(call).await?;
 
     // Ask the cluster which cached versions are valid. Clear `coalesce_key`, because a write's response stays in this proxy.
-    cache::check(call).await?;
+    cache::prepare_entry(call).await?;
     call.sharing.coalesce_key = None;
     match (version_of_other_id_formats(call).await?, &mut call.sharing.entry) {
         (Some(version), Some(entry)) => entry.alias_version = version,
@@ -57,7 +57,7 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
     if wants_fresh(call) {
         return Ok(None);
     }
-    let LookupResult::Response(response) = cache::read(call).await? else { return Ok(None) };
+    let LookupResult::Response(response) = cache::read_from_disk(call).await? else { return Ok(None) };
     call.summary.source = Source::Skipped;
     // Dropping the leader wakes the identical writes that wait for this write.
     call.sharing.leader = None;
@@ -68,7 +68,7 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
 /// later equal writes wait.
 async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
     let until = Instant::now() + EQUAL_WRITE_WAIT_MAX.min(call.wait.remaining() / 2);
-    match call.instance.equal_writes.join(key::of_call(call), until) {
+    match call.instance.equal_writes.join(key::response_hash(call), until) {
         FlightRole::Leader(leader) => call.sharing.leader = Some(leader),
         // It does not matter how the leader has ended, because `find` looks in the cache next.
         FlightRole::Follower(follower) => drop(call.wait.until(until, follower.wait()).await?),
@@ -80,7 +80,7 @@ async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
 /// example because such a write is still in flight.
 async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, Refusal> {
     let Some(name) = call.params.record_names.first() else { return Ok(Some(0)) };
-    let client = cache::client(call);
+    let client = cache::cluster_client(call);
     // Each write also invalidates a key that stands for its id format. Ask when the keys of the other formats were invalidated.
     let mut checks = Vec::new();
     for form in IdForm::ALL {
@@ -117,7 +117,7 @@ pub async fn copy(call: &mut Call, response: &Response<Buffered>) -> Option<Stor
     let entry = call.sharing.entry.as_ref()?;
     let is_success = response.status().is_success() && call.summary.cause == Cause::None;
     // The hash covers the vendor credential, which may have changed while the call waited.
-    let is_key_unchanged = entry.hash == key::of_call(call);
+    let is_key_unchanged = entry.hash == key::response_hash(call);
     let fits_entry = is_key_unchanged && other_written_ids(&call.params, response).is_empty();
     if !(fits_entry && is_success) {
         return None;
@@ -135,7 +135,7 @@ pub async fn remember(call: &mut Call, last_write: Option<(StoredResponse, u64)>
     {
         validity.version = version;
         let age = Duration::ZERO;
-        Box::pin(cache::write(call, stored, age)).await;
+        Box::pin(cache::write_to_disk(call, stored, age)).await;
     }
     call.sharing.leader = None;
 }

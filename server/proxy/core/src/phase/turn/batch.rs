@@ -56,7 +56,7 @@ async fn acquire_all(
             // Free this group's concurrency slots if a later group may need them, or the batch could deadlock with itself. The
             // batch is one HTTP call, so the last permit's slots are enough.
             if shares_slots {
-                ticket.release_in_background(Outcome::Unknown, |release| release);
+                ticket.release_own_in_background(Outcome::Unknown, |release| release);
             }
             // Request the same vendor key for the remaining groups, because the batch is sent with one credential.
             call.params.labels.key.clone_from(&ticket.key);

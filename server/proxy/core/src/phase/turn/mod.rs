@@ -9,6 +9,7 @@
 mod batch;
 pub mod credit;
 mod prefetch;
+mod query_cost;
 mod refuse;
 mod request;
 mod ticket;
@@ -28,7 +29,7 @@ use crate::{
     call::Call,
     connection::ConnectionDemand,
     parts::{reason::Reason, refusal::Refusal},
-    state::{cost::QueryShape, waiting::DECISION_TIME},
+    state::waiting::DECISION_TIME,
 };
 
 /// How often a call that has already failed requests a permit again, while the cluster's circuit breaker blocks calls to the
@@ -60,7 +61,7 @@ enum Round {
 /// Waits for a permit or a cached result. `demand` keeps a vendor connection ready in case the permit is granted immediately.
 pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<Acquired, Refusal> {
     if let Some(shape) = call.params.query {
-        Box::pin(reserve_query_cost(call, shape)).await?;
+        Box::pin(query_cost::reserve(call, shape)).await?;
     }
     let began = Instant::now();
     let acquired = match prefetch::take(call).await {
@@ -77,25 +78,6 @@ pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<A
     acquired
 }
 
-/// Makes a GraphQL call reserve the cost of earlier queries with the same `shape` (fields and page sizes).
-///
-/// Only one query of unknown cost, the *probe*, runs at a time. If the cost is unknown, the call waits until another call has
-/// learned it or this call becomes the probe, but for at most half of its remaining time.
-async fn reserve_query_cost(call: &mut Call, shape: QueryShape) -> Result<(), Refusal> {
-    let queries = call.instance.queries.clone();
-    let began = Instant::now();
-    if call.probe.is_none() && queries.cost(shape).is_none() {
-        let deadline = began + call.wait.remaining() / 2;
-        call.probe = call.wait.until(deadline, queries.turn_to_probe(shape)).await?.flatten();
-        call.summary.waited += began.elapsed();
-    }
-    if let Some(cost) = queries.cost(shape) {
-        call.probe = None;
-        call.params.reserve_estimate(cost.max(1));
-    }
-    Ok(())
-}
-
 /// Requests the call's own permit, until the cluster has decided.
 async fn acquire_from_cluster(
     call: &mut Call,
@@ -103,9 +85,9 @@ async fn acquire_from_cluster(
 ) -> Result<Acquired, Refusal> {
     loop {
         // Refuse the call if its caller would probably time out before the response. That timeout is only inferred, so
-        // `test_timeout` may first wait to see whether the caller stays connected.
-        if call.wait.is_too_late() {
-            let has_caller_stayed = Box::pin(call.wait.test_timeout()).await?;
+        // the proxy may first wait to see whether the caller stays connected.
+        if call.wait.would_miss_estimated_timeout() {
+            let has_caller_stayed = Box::pin(call.wait.try_to_outlast_estimated_timeout()).await?;
             if !has_caller_stayed {
                 return Err(refuse::too_late(call));
             }
@@ -126,7 +108,7 @@ async fn acquire_from_cluster(
             Ok(Round::AskAgain) => {}
             // The resource's definition may have changed since the call arrived. If so, retry with the new definition.
             Err(refusal)
-                if refusal.reason == Reason::InvalidRequest && Box::pin(call.follow_definition()).await? => {}
+                if refusal.reason == Reason::InvalidRequest && Box::pin(call.refresh_params()).await? => {}
             Err(refusal) => return Err(refusal),
         }
     }
@@ -135,21 +117,18 @@ async fn acquire_from_cluster(
 /// Requests a permit. If none is available now, waits for one in the cluster's queue.
 ///
 /// `first_requested_at` is the time of the call's first permit request, or `None` if this is that request.
-///
-/// Thousands of calls may wait in this function, so do not hold large values across an `await`.
 async fn request_or_queue(
     call: &mut Call,
     first_requested_at: Option<Instant>,
     demand: Option<ConnectionDemand>,
 ) -> Result<Round, Refusal> {
     let immediate_decision = request_without_waiting(call);
-    let mut denial = match call.wait.unless_shutdown(immediate_decision).await? {
+    let denial = match call.wait.unless_shutdown(immediate_decision).await? {
         Err(Error::Denied(denial)) => denial,
         decision => return Ok(Round::Acquired(into_acquired(call, decision?))),
     };
     // No permit is available now, so stop keeping a vendor connection ready.
     drop(demand);
-    let is_deferred = !call.wait.has_caller();
     // Either an identical call in another proxy is under way, or an earlier attempt of this call.
     if denial.reason == DenialReason::CallUnderWay {
         if call.sharing.coalesce_key.is_some() {
@@ -157,11 +136,21 @@ async fn request_or_queue(
         }
         // Refuse a deferred (stored) call whose earlier attempts still hold concurrency slots, so that it is tried later. In the
         // queue, it would block the calls behind it.
-        if is_deferred {
+        if !call.wait.has_caller() {
             return Err(Refusal { concerns_only_this_call: true, ..Error::Denied(denial).into() });
         }
     }
+    queue_or_refuse(call, denial, first_requested_at).await
+}
 
+/// Waits in the cluster's queue after a denial, unless the permit would come too late.
+///
+/// Thousands of calls may wait in this function, so do not hold large values across an `await`.
+async fn queue_or_refuse(
+    call: &mut Call,
+    mut denial: Box<Denial>,
+    first_requested_at: Option<Instant>,
+) -> Result<Round, Refusal> {
     // Use less memory during the wait.
     call.compact();
 
@@ -175,9 +164,16 @@ async fn request_or_queue(
     let queue_guard =
         instance.upstream.waiters.enter_queue(&instance.name, &call.params.labels, paused_endpoint);
 
-    // Refuse the call if its permit would come too late, unless a refund may make room sooner.
+    // Other waiting calls do not count for a retry, which keeps its place in the queue, or for a deferred call.
     let is_first_request = first_requested_at.is_none();
-    let shortest_wait = estimate_wait(call, &mut denial, queue_guard.ahead, is_first_request);
+    let mut ahead = queue_guard.ahead;
+    if !is_first_request || !call.wait.has_caller() {
+        ahead = 0;
+        denial.waiting_ahead = 0;
+    }
+
+    // Refuse the call if its permit would come too late, unless a refund may make room sooner.
+    let shortest_wait = wait_estimate::earliest_grant(&call.params.definition, &denial, ahead);
     let Some(shortest_wait) =
         shortest_wait.filter(|shortest_wait| *shortest_wait < call.wait.max_time_to_permit())
     else {
@@ -214,29 +210,11 @@ fn paused_endpoint<'d>(call: &Call, denial: &'d Denial) -> Option<&'d str> {
     (paused == call.params.endpoint).then_some(paused)
 }
 
-/// Estimates the shortest wait for a permit behind `ahead` calls of this proxy. `None` if an operator has to act first.
-///
-/// Other waiting calls do not count for a retry, which keeps its place in the queue, or for a deferred call. In those cases, this
-/// also clears their number in `denial`.
-fn estimate_wait(
-    call: &Call,
-    denial: &mut Denial,
-    mut ahead: u64,
-    is_first_request: bool,
-) -> Option<Duration> {
-    let is_deferred = !call.wait.has_caller();
-    if !is_first_request || is_deferred {
-        ahead = 0;
-        denial.waiting_ahead = 0;
-    }
-    wait_estimate::earliest_grant(&call.params.definition, denial, ahead)
-}
-
 /// Whether calls in flight may refund part of their reserved cost to the exhausted limit, and this call has time to wait for that.
 fn should_wait_for_refund(call: &Call, denial: &Denial, is_first_request: bool) -> bool {
     // The first denial can arrive before this proxy has seen the permits of concurrent calls, so assume that there are some.
     let may_get_refund = is_first_request || call.instance.refunds.are_due();
-    let limit_gets_refunds = call.params.settles(&denial.limit);
+    let limit_gets_refunds = call.params.corrects_cost_on(&denial.limit);
     may_get_refund && limit_gets_refunds && call.wait.remaining() > REFUND_POLL
 }
 
@@ -279,7 +257,7 @@ fn into_acquired(call: &mut Call, decision: Coalesced) -> Acquired {
     match decision {
         Coalesced::Permit(permit) => {
             prefetch::start(call, &permit);
-            Acquired::Granted(Ticket::single(call, permit))
+            Acquired::Granted(Ticket::with_own_permit(call, permit))
         }
         Coalesced::Result(result) => Acquired::Cached(result),
     }

@@ -34,7 +34,7 @@ pub async fn take(call: &mut Call) -> Option<Box<Ticket>> {
         call.instance.prefetch_pool.close(&call.params.labels);
         return None;
     };
-    Some(Ticket::prefetched(call, permit))
+    Some(Ticket::with_share(call, permit))
 }
 
 /// Starts to prefetch permits for similar calls, if the call's own `permit` shows that the limits have room.

@@ -10,7 +10,7 @@
 //!
 //! The first three wait because a retry may follow, whose permit request must reach the cluster after the release.
 //!
-//! A ticket with a share of a prefetched permit has no `permit` to release, and reports in a separate request. The ticket of a
+//! A ticket with a share of a prefetched permit has nothing to release, and reports in a separate request. The ticket of a
 //! batch also owns `earlier_groups`, the tickets for the batch's other groups of parts.
 
 use std::{mem, time::Duration};
@@ -38,20 +38,20 @@ impl Ticket {
         for ticket in mem::take(&mut self.earlier_groups) {
             Box::pin(ticket.give_back()).await;
         }
-        if let Some(permit) = self.permit.take() {
+        if let Some(permit) = self.permit.take_own() {
             let release = self.with_amounts_refunded(permit.release().outcome(Outcome::Unknown).cost(0));
             // The release continues in the background after the timeout.
             let _ = timeout(REPORT_DEADLINE, release.deadline(GIVE_BACK_DEADLINE).send()).await;
         } else {
-            debug!(permit = self.id, "a share of a permit was not used, and stays spent");
+            debug!(permit = self.permit_id, "a share of a permit was not used, and stays spent");
         }
     }
 
     /// Releases the permit of a call that the vendor has counted but not performed. The response is not reported, because an
     /// expired access token must not open the key's circuit breaker.
     pub async fn end_unreported(mut self) {
-        self.mark_vendor_done();
-        if let Some(permit) = self.permit.take() {
+        self.record_vendor_done();
+        if let Some(permit) = self.permit.take_own() {
             let release = self.with_amounts_refunded(self.build_release(permit, Outcome::Unknown));
             if let Err(error) = release.deadline(REPORT_DEADLINE).send().await {
                 debug!(%error, "could not release a permit");
@@ -63,7 +63,7 @@ impl Ticket {
     /// vendor's response.
     pub async fn fail(mut self, observation: &Observation, call_id: String) -> Option<Understood> {
         if let Observation::Answered(_) = observation {
-            self.mark_vendor_done();
+            self.record_vendor_done();
         }
         let cluster_advice = self.report_failure(observation, call_id).await;
         // After a rate limit error, calls to this endpoint must not bypass the pause with prefetched permits.
@@ -77,8 +77,8 @@ impl Ticket {
     /// Releases the permit and reports the failure. Returns the cluster's interpretation, or `None` if the cluster does not
     /// respond. The proxy then decides about a retry by itself.
     async fn report_failure(&mut self, observation: &Observation, call_id: String) -> Option<Understood> {
-        let report = self.report(observation).call_id(&call_id);
-        if let Some(permit) = self.permit.take() {
+        let report = self.build_report(observation).call_id(&call_id);
+        if let Some(permit) = self.permit.take_own() {
             let release =
                 self.build_release(permit, observation.outcome()).call_id(call_id).deadline(REPORT_DEADLINE);
             let Observation::Answered(answer) = observation else {
@@ -105,7 +105,7 @@ impl Ticket {
 
     /// Like [`end`](Ticket::end), but also reports the vendor's response.
     pub fn end_and_report(self, observation: Observation, add_details: impl FnOnce(Release) -> Release) {
-        if self.prefetched.is_some() {
+        if self.permit.is_share() {
             self.report_in_background(&observation);
         }
         let outcome = observation.outcome();
@@ -119,18 +119,18 @@ impl Ticket {
     /// Releases the permit in the background. `add_details` can extend the release, for example with the actual amounts.
     pub fn end(mut self, outcome: Outcome, add_details: impl FnOnce(Release) -> Release) {
         for mut ticket in mem::take(&mut self.earlier_groups) {
-            ticket.release_in_background(outcome, |release| release);
+            ticket.release_own_in_background(outcome, |release| release);
         }
-        self.release_in_background(outcome, add_details);
+        self.release_own_in_background(outcome, add_details);
     }
 
     /// Releases only this ticket's permit, and not those of `earlier_groups`.
-    pub(in crate::phase::turn) fn release_in_background(
+    pub(in crate::phase::turn) fn release_own_in_background(
         &mut self,
         outcome: Outcome,
         add_details: impl FnOnce(Release) -> Release,
     ) {
-        if let Some(permit) = self.permit.take() {
+        if let Some(permit) = self.permit.take_own() {
             let mut release = self.build_release(permit, outcome);
             if let Some(cost) = self.real_cost {
                 release = release.cost(cost);
@@ -158,12 +158,12 @@ impl Ticket {
     /// Whether this call's success must be reported to the cluster. If calls share a prefetched permit, only the first reports.
     /// Ask only once, because this marks that permit as reported.
     pub fn claim_report(&self) -> bool {
-        self.prefetched.is_none() || self.instance.prefetch_pool.claim_report(&self.labels, &self.id)
+        !self.permit.is_share() || self.instance.prefetch_pool.claim_report(&self.labels, &self.permit_id)
     }
 
     /// Reports the vendor's response to the cluster in the background, without releasing the permit.
     pub fn report_in_background(&self, observation: &Observation) {
-        Ticket::send_in_background(self.report(observation));
+        Ticket::send_in_background(self.build_report(observation));
     }
 
     pub(super) fn send_in_background(report: Report) {
@@ -171,10 +171,10 @@ impl Ticket {
     }
 
     /// Builds a report of the response that is separate from the release, without sending it.
-    pub(super) fn report(&self, observation: &Observation) -> Report {
+    pub(super) fn build_report(&self, observation: &Observation) -> Report {
         let Labels { operation, consumer, subject, .. } = &self.labels;
         let client = &self.instance.upstream.context.client;
-        let report = client.report(&*self.instance.name).permit(&self.id).key(&self.key);
+        let report = client.report(&*self.instance.name).permit(&self.permit_id).key(&self.key);
         let report = report.operation(operation).consumer(consumer).subject(subject);
         let report = report.endpoint(&self.endpoint).deadline(REPORT_DEADLINE);
         match observation {

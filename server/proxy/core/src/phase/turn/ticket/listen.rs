@@ -100,7 +100,7 @@ impl Drop for InFlight<'_> {
         if is_listening {
             // Report the hang-up as `Failed`, which stands for a failure on the caller's side with an unknown result at the
             // vendor.
-            let report = self.ticket.report(&Observation::Failed).call_id(self.call.id());
+            let report = self.ticket.build_report(&Observation::Failed).call_id(self.call.id());
             Ticket::send_in_background(report);
         }
     }
@@ -145,7 +145,7 @@ impl UnansweredPermit {
 impl Ticket {
     /// Takes the permit out of the ticket, and lets its lease run out.
     fn stop_renewing(&mut self, call_id: String) -> Option<UnansweredPermit> {
-        let permit = self.permit.take()?;
+        let permit = self.permit.take_own()?;
         permit.stop_renewing();
         permit.keep_slots_if_dropped(call_id);
         Some(UnansweredPermit { permit, arrived_within: self.arrived_within, real_cost: self.real_cost })

@@ -1,10 +1,14 @@
 //! A ticket is the permission to make one vendor call: either the call's own permit or a share of a prefetched permit.
+//!
+//! The ticket follows the request through `record_sent`, `record_response_began` and `record_vendor_done`. Between the first and
+//! the last of these, the call is *unanswered*: if it times out then, its concurrency slots stay occupied, because the vendor may
+//! still be working. [`end`] lists the ways to release the permit.
 
 mod end;
 mod listen;
 mod settle;
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{future::pending, mem, sync::Arc, time::Duration};
 
 use tollgate_client::{Permit, Prefetched};
 
@@ -29,8 +33,7 @@ pub struct Ticket {
     endpoint: String,
     /// The name of the preset that interprets the response. Empty to use the resource's own preset.
     preset_name: String,
-    /// The permit's id.
-    id: String,
+    permit_id: String,
     /// Identical calls in other proxies may be waiting for this permit's release to deliver the response.
     is_for_cache: bool,
     /// The names of the dimensions, such as `input_tokens`, for which the permit reserved an amount.
@@ -39,9 +42,7 @@ pub struct Ticket {
     counts_llm_tokens: bool,
     /// The name of the vendor credential that the permit was granted for.
     pub key: String,
-    /// Exactly one of `permit` and `prefetched` is set until the ticket ends.
-    permit: Option<Permit>,
-    prefetched: Option<Prefetched>,
+    permit: HeldPermit,
     /// The vendor may still be working on the request, so its concurrency slots must stay occupied. False without slots.
     is_unanswered: bool,
     /// An upper bound on the time from the grant until the request reached the vendor, if known.
@@ -56,22 +57,52 @@ pub struct Ticket {
     _refundable: Option<RefundableCall>,
 }
 
+#[allow(clippy::large_enum_variant, reason = "the ticket is boxed already")]
+enum HeldPermit {
+    /// The call's own permit, which the ticket must release.
+    Own(Permit),
+    /// A share of a prefetched permit, which needs no release.
+    Share(Prefetched),
+    /// The call's own permit has been released, or handed to a background task.
+    Gone,
+}
+
+impl HeldPermit {
+    fn own(&self) -> Option<&Permit> {
+        match self {
+            HeldPermit::Own(permit) => Some(permit),
+            HeldPermit::Share(_) | HeldPermit::Gone => None,
+        }
+    }
+
+    /// Takes the call's own permit out. A share stays in place.
+    fn take_own(&mut self) -> Option<Permit> {
+        match mem::replace(self, HeldPermit::Gone) {
+            HeldPermit::Own(permit) => Some(permit),
+            other => {
+                *self = other;
+                None
+            }
+        }
+    }
+
+    fn is_share(&self) -> bool {
+        matches!(self, HeldPermit::Share(_))
+    }
+}
+
 impl Ticket {
-    pub(super) fn single(call: &mut Call, permit: Permit) -> Box<Ticket> {
+    pub(super) fn with_own_permit(call: &mut Call, permit: Permit) -> Box<Ticket> {
         call.summary.record_grant(permit.id(), permit.usage());
-        let mut ticket = Ticket::new(call, permit.id(), permit.key());
-        ticket.permit = Some(permit);
-        ticket
+        Ticket::new(call, permit.id().to_owned(), permit.key().to_owned(), HeldPermit::Own(permit))
     }
 
-    pub(super) fn prefetched(call: &mut Call, permit: Prefetched) -> Box<Ticket> {
-        call.summary.record_grant(permit.permit_id(), permit.usage());
-        let mut ticket = Ticket::new(call, permit.permit_id(), permit.key());
-        ticket.prefetched = Some(permit);
-        ticket
+    pub(super) fn with_share(call: &mut Call, share: Prefetched) -> Box<Ticket> {
+        call.summary.record_grant(share.permit_id(), share.usage());
+        Ticket::new(call, share.permit_id().to_owned(), share.key().to_owned(), HeldPermit::Share(share))
     }
 
-    fn new(call: &Call, id: &str, key: &str) -> Box<Ticket> {
+    fn new(call: &Call, permit_id: String, key: String, permit: HeldPermit) -> Box<Ticket> {
         let preset_name = match &call.params.preset {
             Some(preset) if call.params.definition.vendor().is_none() => preset.vendor.clone(),
             _ => String::new(),
@@ -81,13 +112,12 @@ impl Ticket {
             labels: call.params.labels.clone(),
             endpoint: call.params.endpoint.clone(),
             preset_name,
-            id: id.to_owned(),
+            permit_id,
             reserved_dimensions: call.params.amounts.iter().map(|(dimension, _)| dimension.clone()).collect(),
             counts_llm_tokens: call.params.route.usage.is_some(),
             is_for_cache: call.sharing.coalesce_key.is_some(),
-            key: key.to_owned(),
-            permit: None,
-            prefetched: None,
+            key,
+            permit,
             is_unanswered: false,
             arrived_within: None,
             earlier_groups: Vec::new(),
@@ -99,21 +129,24 @@ impl Ticket {
 
     /// Whether the permit is still fresh enough to send the call.
     pub fn is_usable(&self) -> bool {
-        self.permit.as_ref().is_some_and(Permit::is_usable)
-            || self.prefetched.as_ref().is_some_and(|permit| permit.ensure_usable().is_ok())
+        match &self.permit {
+            HeldPermit::Own(permit) => permit.is_usable(),
+            HeldPermit::Share(share) => share.ensure_usable().is_ok(),
+            HeldPermit::Gone => false,
+        }
     }
 
     /// Records that the request is being sent, and estimates by when it will reach the vendor (`arrived_within`). A large upload
     /// gets no estimate, because the vendor may count it against its limits at any time during the upload.
-    pub fn sent(&mut self, call: &Call) {
+    pub fn record_sent(&mut self, call: &Call) {
         self.set_unanswered(true);
         for ticket in &mut self.earlier_groups {
-            ticket.sent(call);
+            ticket.record_sent(call);
         }
         if !call.upload.is_small() {
             return;
         }
-        let Some(permit) = &self.permit else { return };
+        let Some(permit) = self.permit.own() else { return };
         let age = permit.age().unwrap_or(ARRIVED_WITHIN_MAX);
         let travel_time = self.instance.upstream.context.settings.dispatch_tolerance;
         self.arrived_within = Some((age + travel_time).min(ARRIVED_WITHIN_MAX));
@@ -121,7 +154,7 @@ impl Ticket {
 
     /// Records that the vendor's response took `delay` longer than usual. The request may have been held up in the network, so
     /// the release will tell the cluster that the call may have reached the vendor that much later.
-    pub fn may_have_been_delayed(&mut self, delay: Duration) {
+    pub fn record_delay(&mut self, delay: Duration) {
         // Ignore a small delay, because the dispatch tolerance already covers ordinary network jitter.
         if delay > self.instance.upstream.context.settings.dispatch_tolerance / 2 {
             self.arrived_within = self.arrived_within.map(|within| (within + delay).min(ARRIVED_WITHIN_MAX));
@@ -129,20 +162,20 @@ impl Ticket {
     }
 
     pub fn holds_slots(&self) -> bool {
-        self.permit.as_ref().is_some_and(|permit| !permit.slots().is_empty())
+        self.permit.own().is_some_and(|permit| !permit.slots().is_empty())
     }
 
     /// Records that the response headers have arrived. The call still counts as unanswered until its body is complete. The
     /// exception is a cluster older than 0.5.0, which would keep the concurrency slots for a whole lease if the body were lost.
-    pub fn response_began(&mut self) {
+    pub fn record_response_began(&mut self) {
         self.set_unanswered(self.can_be_unanswered());
-        self.earlier_groups.iter_mut().for_each(Ticket::response_began);
+        self.earlier_groups.iter_mut().for_each(Ticket::record_response_began);
     }
 
     /// Records that the vendor is not working on the call: it has sent its response, or has not received the request.
-    pub fn mark_vendor_done(&mut self) {
+    pub fn record_vendor_done(&mut self) {
         self.set_unanswered(false);
-        self.earlier_groups.iter_mut().for_each(Ticket::mark_vendor_done);
+        self.earlier_groups.iter_mut().for_each(Ticket::record_vendor_done);
     }
 
     /// Sets whether the permit's concurrency slots stay occupied if the call ends now, because the vendor may still be working.
@@ -152,7 +185,7 @@ impl Ticket {
     fn set_unanswered(&mut self, is_unanswered: bool) {
         let would_block_identical_calls = self.is_for_cache && !self.can_be_unanswered();
         self.is_unanswered = is_unanswered && self.holds_slots() && !would_block_identical_calls;
-        match &self.permit {
+        match self.permit.own() {
             Some(permit) if self.is_unanswered => permit.keep_slots_if_dropped(NO_CALL_ID),
             Some(permit) => permit.free_slots_if_dropped(),
             None => {}
@@ -162,17 +195,17 @@ impl Ticket {
     /// Whether the cluster (0.5.0 or later) lets this permit be released as "unanswered". It then keeps the call's slots for less
     /// than a whole lease, and makes its retries wait.
     pub fn can_be_unanswered(&self) -> bool {
-        self.permit.as_ref().is_some_and(Permit::can_be_unanswered)
+        self.permit.own().is_some_and(Permit::can_be_unanswered)
     }
 
     /// Whether the cluster accepts a call's id in the permit request of a retry.
     pub fn takes_named_retries(&self) -> bool {
-        self.permit.as_ref().is_some_and(Permit::takes_named_retries)
+        self.permit.own().is_some_and(Permit::takes_named_retries)
     }
 
     /// Waits until the permit's lease is lost, after which its slots may be granted to another call.
     pub async fn lost(&self) {
-        match &self.permit {
+        match self.permit.own() {
             Some(permit) => permit.lost().await,
             None => pending().await,
         }

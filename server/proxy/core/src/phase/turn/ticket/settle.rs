@@ -1,4 +1,4 @@
-//! Tells the cluster what a [`Meter`] has found in a response's body: the call's real cost, and refusals (rate limit errors).
+//! Tells the cluster what a `Meter` has found in a response's body: the call's real cost, and refusals (rate limit errors).
 
 use futures_util::future::join_all;
 use tollgate_client::{Observation, Outcome, Release};
@@ -6,16 +6,14 @@ use tracing::debug;
 
 use super::Ticket;
 use crate::phase::{
-    meter::{Finding, Meter, Settlement, with_amounts},
+    meter::{Finding, Settlement, with_amounts},
     turn::credit,
 };
 
 impl Ticket {
-    /// Reports the meter's new findings. Waits until the cluster has received refusals, because the caller may otherwise send its
+    /// Reports a meter's findings. Waits until the cluster has received refusals, because the caller may otherwise send its
     /// next call first. The call itself is never retried: the vendor may have performed a part of it.
-    /// `has_ended` says that no more of the body will be read.
-    pub async fn report_findings(&self, meter: &mut Meter, has_ended: bool) {
-        let findings = meter.take_findings(has_ended);
+    pub async fn report_findings(&self, findings: Vec<Finding>) {
         if !findings.is_empty() {
             Box::pin(join_all(findings.into_iter().map(|finding| self.report_finding(finding)))).await;
         }
@@ -31,7 +29,7 @@ impl Ticket {
         if !finding.is_refusal {
             return ticket.report_in_background(&observation);
         }
-        match ticket.report(&observation).await {
+        match ticket.build_report(&observation).await {
             // Keep calls to this endpoint from bypassing the cluster's pause with prefetched permits.
             Ok(cluster_advice) => {
                 self.instance.prefetch_pool.exclude_endpoint(&self.endpoint, cluster_advice.wait)
@@ -53,13 +51,13 @@ impl Ticket {
         let others_may_wait = self.holds_slots() || self.is_for_cache;
         if !others_may_wait
             && let Some((response_id, llm_call)) = background
-            && let Some(permit) = self.permit.take()
+            && let Some(permit) = self.permit.take_own()
         {
             self.report_in_background(&Observation::Answered(answer));
             permit.detach();
             return self.instance.upstream.prompts.remember_background(
                 response_id,
-                self.id.clone(),
+                self.permit_id.clone(),
                 llm_call,
             );
         }
