@@ -36,7 +36,7 @@ impl<C> Replica<C> {
         }
         if let Some(other) = members.by_id.values().find(|other| self.conflicts(other, &newcomer)) {
             let refusal = MemberRefusal::Exists(other.id);
-            return self.reply(caller, Ok(Reply::Changed(Err(refusal))));
+            return self.refuse_change(caller, refusal);
         }
         let id = members.unused_id();
         self.propose_change(Change::Add(Member { id, ..newcomer }), Some(caller));

@@ -1,7 +1,7 @@
-//! Applies committed log entries to the state machine, and sends the results to the callers.
+//! Applies committed log entries to the state machine.
 //!
 //! An entry is empty, holds limiter commands, or changes the membership. Every node applies all three kinds. Only the leader
-//! that proposed an entry knows its callers, and replies to them.
+//! that proposed an entry knows its callers, and replies to them ([`super::results`]).
 //!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
@@ -17,14 +17,12 @@ use tollgate_runtime::clock::ClockReading;
 
 use super::{
     super::{
-        call::{MemberChange, MemberRefusal, Reply},
         cluster_time::AppliedStamp,
         entry::{Change, Entry},
         fatal::Fatal,
         machine::Registered,
     },
     Effect, Replica, attribution,
-    leadership::Proposal,
     release_cache::ReleaseCache,
 };
 use crate::observer::Observation;
@@ -191,39 +189,6 @@ impl<C> Replica<C> {
         }
     }
 
-    /// Sends each result of an applied proposal to the caller that waits for it. Leaves `results` empty.
-    fn reply_to_callers(
-        &mut self,
-        proposal: Proposal<C>,
-        results: &mut Vec<CommandResult>,
-        registered: Vec<Registered>,
-        now: ClockReading,
-    ) {
-        let after = Nanos(now.monotonic.0.saturating_sub(proposal.proposed_at.0));
-        self.observe(Observation::Committed { commands: results.len() as u64, after });
-        if let Some(leadership) = &mut self.leadership {
-            leadership.waiters.wake_if_blocked_on_log();
-        }
-        self.effects.reserve(results.len());
-        let commands = proposal.entry.commands.into_iter().zip(proposal.calls);
-        // Box each result, because it is moved many times from here on.
-        for (mut result, (command, call)) in results.drain(..).map(Box::new).zip(commands) {
-            let Some(call) = call else { continue };
-            // A retried release may find that its first attempt has ended the permit. It then gets the result of that attempt.
-            if let Command::Release(release) = &command
-                && call.is_retry
-            {
-                *result = self.releases.result_for_retry(release.permit, *result);
-            }
-            self.finish_command(command, call, result, now);
-        }
-        for (registered, caller) in registered.into_iter().zip(proposal.registration_callers) {
-            if let Some(caller) = caller {
-                self.reply(caller, Ok(Reply::Changed(registration_result(registered))));
-            }
-        }
-    }
-
     /// Applies a membership change to Raft, the member list and the audit log.
     fn apply_change(&mut self, index: u64, term: u64, data: &[u8]) -> Result<(), Fatal> {
         // An empty configuration change is how Raft leaves a joint configuration, in which both the old and the new voters count.
@@ -279,14 +244,6 @@ fn removed_resources(entry: &Entry, results: &[CommandResult]) -> BTreeSet<Resou
         }
     }
     removed
-}
-
-fn registration_result(registered: Registered) -> Result<MemberChange, MemberRefusal> {
-    match registered {
-        Registered::Recorded => Ok(MemberChange::Registered),
-        Registered::Differs(id) => Err(MemberRefusal::WipedData(id)),
-        Registered::NoMember(id) => Err(MemberRefusal::NotFound(id)),
-    }
 }
 
 fn unknown_entry(index: u64, reason: impl ToString) -> Fatal {

@@ -9,7 +9,10 @@
 use tollgate_limiter::{Acquire, Command, CommandOutcome, Limiter, Nanos, WallTime, seeded_bug};
 use tollgate_queue::{QueueTime, Turn};
 
-use super::{Replica, in_flight::InFlight, leadership::Leadership, packing::DraftEntry, waiters::Waiters};
+use super::{
+    Replica, command_queue::QueuedCommand, in_flight::InFlight, leadership::Leadership, proposal::DraftEntry,
+    waiters::Waiters,
+};
 use crate::call::OpenCall;
 
 /// How far the leader may backdate a grant whose capacity became available between two log entries. The value exceeds a commit on
@@ -41,8 +44,12 @@ impl<C> Replica<C> {
         }
         let Some(Leadership { waiters, proposals, .. }) = &mut self.leadership else { return };
         let in_flight = InFlight { limiter: self.machine.limiter(), proposals, draft: None };
-        let turns =
-            waiters.catch_up(queue_time.before(backdate_by), queue_time, BACKDATED_GRANTS_MAX, &in_flight);
+        let turns = waiters.dequeue_backdated(
+            queue_time.before(backdate_by),
+            queue_time,
+            BACKDATED_GRANTS_MAX,
+            &in_flight,
+        );
         for turn in turns {
             match turn {
                 Turn::Propose { waiter, alternative, at: available_at, .. } => {
@@ -67,10 +74,10 @@ impl<C> Replica<C> {
         }
         let limiter = self.machine.limiter();
         let mut stuck = Vec::new();
-        for queued in std::mem::take(command_queue) {
+        for queued in command_queue.take_all() {
             match queued {
                 // Leave retries in the command queue, because a retry must first wait for the result of its earlier attempt.
-                (Command::Acquire(acquire), Some(call))
+                QueuedCommand { command: Command::Acquire(acquire), call: Some(call) }
                     if !call.is_retry
                         && is_stuck(&call, backdate_by, queue_time.monotonic)
                         && waiters.wants_reply(&call)
@@ -78,7 +85,7 @@ impl<C> Replica<C> {
                 {
                     stuck.push((acquire, call));
                 }
-                other => command_queue.push_back(other),
+                other => command_queue.push(other),
             }
         }
         for (acquire, call) in stuck {

@@ -22,14 +22,7 @@ impl<C> Replica<C> {
             leadership.controller = Controller::default();
             return;
         }
-        // Insert the new restrictions behind any older restrictions at the front of the queue. The new restrictions are then
-        // applied last, and replace the older restrictions.
-        let is_restriction = |command: &Command| matches!(command, Command::Restrict(_));
-        let older_restrictions =
-            leadership.command_queue.iter().take_while(|(command, _)| is_restriction(command)).count();
-        for (position, restrict) in (older_restrictions..).zip(restrictions) {
-            leadership.command_queue.insert(position, (Command::from(restrict), None));
-        }
+        leadership.command_queue.insert_restrictions(restrictions.into_iter().map(Command::from));
         leadership.waiters.wake_now();
     }
 }

@@ -1,46 +1,15 @@
 //! Commands that are proposed but not applied yet. The waiting queue must account for them when it picks requests to grant, so it
 //! works on a copy of the resource that has these commands applied.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use tollgate_limiter::{Command, Limiter, ResourceName, Stamp};
 
-use super::{leadership::Proposal, packing::DraftEntry};
+use super::proposal::{DraftEntry, Proposal};
 
 /// The maximum number of proposed commands that are simulated on a copy of a resource. If a resource has more, the leader grants
 /// none of its waiting requests until Raft has applied those commands.
 const DRY_RUN_COMMANDS_MAX: usize = 1_024;
-
-/// An index of one log entry. It maps each resource to the positions of the commands that debit its limits or free its slots.
-#[derive(Default)]
-pub(super) struct CommandsByResource(BTreeMap<ResourceName, Vec<u32>>);
-
-impl CommandsByResource {
-    pub fn add(&mut self, resource: &ResourceName, position: usize) {
-        // The cast cannot overflow, because a log entry has at most `COMMANDS_MAX` commands.
-        let position = position as u32;
-        match self.0.get_mut(resource) {
-            Some(positions) => positions.push(position),
-            None => _ = self.0.insert(resource.clone(), vec![position]),
-        }
-    }
-
-    pub fn resources(&self) -> impl Iterator<Item = &ResourceName> {
-        self.0.keys()
-    }
-
-    /// Selects the commands of `resource` from all `commands` of the log entry, and pairs each with the entry's `stamp`.
-    fn select<'a>(
-        &'a self,
-        resource: &ResourceName,
-        stamp: Stamp,
-        commands: &'a [Command],
-    ) -> impl Iterator<Item = (Stamp, &'a Command)> {
-        let positions = self.0.get(resource).into_iter().flatten();
-        let selected = positions.filter_map(|position| commands.get(*position as usize));
-        selected.map(move |command| (stamp, command))
-    }
-}
 
 /// Whether the command's resource is known in advance. A request that accepts alternatives cannot be simulated on one resource
 /// alone, because the other resources affect which resource it gets.

@@ -72,7 +72,7 @@ impl<C> Replica<C> {
                 self.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Transferred(id)))));
             }
             Ok(id) => self.begin_transfer(TransferReason::Operator(caller), Some(id)),
-            Err(refusal) => self.reply(caller, Ok(Reply::Changed(Err(refusal)))),
+            Err(refusal) => self.refuse_change(caller, refusal),
         }
     }
 
@@ -82,7 +82,7 @@ impl<C> Replica<C> {
             Some(id) => self.begin_transfer(TransferReason::Removal(caller), Some(id)),
             None => {
                 let refusal = MemberRefusal::LastVoter(self.config.id);
-                self.reply(caller, Ok(Reply::Changed(Err(refusal))));
+                self.refuse_change(caller, refusal);
             }
         }
     }
@@ -187,7 +187,7 @@ impl<C> Replica<C> {
                 self.reply(caller, result);
             }
             TransferReason::Removal(caller) if still_leads => {
-                self.reply(caller, Ok(Reply::Changed(Err(MemberRefusal::TransferTimedOut(to)))));
+                self.refuse_change(caller, MemberRefusal::TransferTimedOut(to));
             }
             TransferReason::Removal(caller) => {
                 let leader = self.known_leader();
@@ -237,7 +237,7 @@ impl<C> Replica<C> {
             self.transfer =
                 Some(LeadershipTransfer { reason, to, is_requested: false, began_at_tick: self.ticks });
         } else if let TransferReason::Operator(caller) | TransferReason::Removal(caller) = reason {
-            self.reply(caller, Ok(Reply::Changed(Err(MemberRefusal::ChangeInProgress))));
+            self.refuse_change(caller, MemberRefusal::ChangeInProgress);
         }
     }
 
@@ -268,6 +268,6 @@ impl<C> Replica<C> {
     }
 
     fn has_disk_space(&self, id: NodeId) -> bool {
-        self.recent_peer(id).is_some_and(|peer| peer.has_disk_space)
+        self.recent_peer(id).is_some_and(|peer| peer.has_reported_disk_space())
     }
 }

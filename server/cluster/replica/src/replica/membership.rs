@@ -5,12 +5,9 @@
 //!
 //! A change is first *proposed*. It is *in force* once it is applied and Raft has left any joint configuration. It is *complete*
 //! when one more entry has committed, and only then does its caller get the reply. Before a removal is proposed, the remaining
-//! voters must prove that they are alive.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
+//! voters must prove that they are alive ([`super::removal`]).
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
-use tollgate_limiter::seeded_bug;
 use tracing::info;
 
 use super::{
@@ -19,12 +16,8 @@ use super::{
         entry::Change,
         members::{Member, NodeId},
     },
-    ELECTION_TICKS, Replica,
+    Replica,
 };
-
-/// Before a member is removed, the other voters must prove within this many ticks that they are alive, by acknowledging a log
-/// entry. Otherwise the removal is rejected.
-const REMOVAL_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
 /// A membership change that was proposed and has not completed.
 pub(super) struct PendingChange<C> {
@@ -32,29 +25,26 @@ pub(super) struct PendingChange<C> {
     change: Change,
     /// The index of the log entry that holds the change.
     index: u64,
-    /// The index of the last log entry at the moment when the membership change took effect. The change is complete when a later
-    /// entry commits, because a quorum has then stored on disk that the change is committed.
-    last_index_when_in_force: Option<u64>,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Proposed,
+    /// The change took effect when the log ended at `last_index`. It is complete when a later entry commits, because a quorum has
+    /// then stored on disk that the change is committed.
+    InForce {
+        last_index: u64,
+    },
 }
 
 impl<C> PendingChange<C> {
     /// Whether the change is complete once the log is applied up to `applied_index`.
     fn is_complete_at(&self, applied_index: u64) -> bool {
-        let Some(last_index) = self.last_index_when_in_force else { return false };
+        let Stage::InForce { last_index } = self.stage else { return false };
         // Without a caller there is no reply to hold back, so the change is complete as soon as it is in force.
         last_index < applied_index || self.caller.is_none()
     }
-}
-
-/// A request to remove a member, which waits for proof that the cluster will keep its quorum. The proof is that a quorum of the
-/// remaining voters acknowledges a log entry that is newer than the request. Recent contact is no proof, because messages from a
-/// node that has just died may still arrive.
-pub(super) struct RequestedRemoval<C> {
-    pub caller: C,
-    id: NodeId,
-    requested_at_tick: u64,
-    /// The index of the log entry that the remaining voters must acknowledge, to prove that they are alive.
-    index: u64,
 }
 
 impl<C> Replica<C> {
@@ -95,65 +85,6 @@ impl<C> Replica<C> {
         self.propose_change(Change::Add(moved), Some(caller));
     }
 
-    /// Begins the removal of a member, by proposing an empty log entry that tests which voters are alive. `decide_removal` then
-    /// proposes the removal itself, or rejects it.
-    pub(super) fn remove_member(&mut self, id: NodeId, caller: C) {
-        let members = self.machine.members();
-        if members.removed.contains(&id) && !seeded_bug!("removal-is-forgotten") {
-            // The member is already removed, so this call is a retry after a lost reply.
-            self.reply(caller, Ok(Reply::Changed(Ok(MemberChange::Removed))));
-        } else if !members.by_id.contains_key(&id) {
-            self.refuse_change(caller, MemberRefusal::NotFound(id));
-        } else if self.machine.voters() == [id] {
-            self.refuse_change(caller, MemberRefusal::LastVoter(id));
-        } else if !self.can_change_members() || self.propose_empty_entry().is_err() {
-            self.refuse_as_busy(Some(caller));
-        } else if let Some(leadership) = &mut self.leadership {
-            let index = self.node.raft.raft_log.last_index();
-            leadership.removal = Some(RequestedRemoval { caller, id, requested_at_tick: self.ticks, index });
-            self.decide_removal();
-        }
-    }
-
-    /// Starts the requested removal once the remaining voters are known to form a quorum, or rejects it after a timeout.
-    pub(super) fn decide_removal(&mut self) {
-        let Some(removal) = self.leadership.as_ref().and_then(|leadership| leadership.removal.as_ref())
-        else {
-            return;
-        };
-        let RequestedRemoval { id, requested_at_tick, .. } = *removal;
-        let missing = self.voters_missing_for_quorum_without(id, removal.index);
-        if !missing.is_empty() && self.ticks - requested_at_tick < REMOVAL_TICKS {
-            return;
-        }
-        let taken = self.leadership.as_mut().and_then(|leadership| leadership.removal.take());
-        let Some(RequestedRemoval { caller, .. }) = taken else { return };
-        if !missing.is_empty() {
-            let refusal = MemberRefusal::QuorumLost { without: id, missing };
-            self.refuse_change(caller, refusal);
-        } else if id == self.config.id {
-            self.transfer_before_own_removal(caller);
-        } else {
-            self.propose_change(Change::Remove(id), Some(caller));
-        }
-    }
-
-    /// Checks that the cluster keeps a quorum if member `id` is removed. Returns an empty list if a majority of the other voters
-    /// has acknowledged the log entry at `index`. Otherwise returns the voters that have not.
-    fn voters_missing_for_quorum_without(&self, id: NodeId, index: u64) -> Vec<NodeId> {
-        let voters = self.machine.voters();
-        if !voters.contains(&id) || seeded_bug!("removal-costs-the-quorum") {
-            return Vec::new();
-        }
-        let progress = self.node.raft.prs();
-        let has_acknowledged = |voter: &NodeId| {
-            *voter == self.config.id || progress.get(*voter).is_some_and(|voter| voter.matched >= index)
-        };
-        let remaining = voters.iter().copied().filter(|voter| *voter != id);
-        let (acknowledged, missing): (Vec<_>, Vec<_>) = remaining.partition(has_acknowledged);
-        if acknowledged.len() > missing.len() { Vec::new() } else { missing }
-    }
-
     /// Whether this node leads, and no membership change or leadership transfer is in progress.
     pub(super) fn can_change_members(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
@@ -175,7 +106,7 @@ impl<C> Replica<C> {
             && let Some(leadership) = &mut self.leadership
         {
             let index = self.node.raft.raft_log.last_index();
-            leadership.change = Some(PendingChange { caller, change, index, last_index_when_in_force: None });
+            leadership.change = Some(PendingChange { caller, change, index, stage: Stage::Proposed });
         } else {
             self.refuse_as_busy(caller);
         }
@@ -245,10 +176,10 @@ impl<C> Replica<C> {
     fn record_change_in_force(&mut self, index: u64) {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(change) = &mut leadership.change else { return };
-        if change.last_index_when_in_force.is_some() || index < change.index || self.machine.is_joint() {
+        if change.stage != Stage::Proposed || index < change.index || self.machine.is_joint() {
             return;
         }
-        change.last_index_when_in_force = Some(self.node.raft.raft_log.last_index());
+        change.stage = Stage::InForce { last_index: self.node.raft.raft_log.last_index() };
         self.propose_after_change();
     }
 
@@ -258,7 +189,8 @@ impl<C> Replica<C> {
     pub(super) fn propose_after_change(&mut self) {
         let change = self.leadership.as_ref().and_then(|leadership| leadership.change.as_ref());
         let last = self.node.raft.raft_log.last_index();
-        let needs_later_entry = change.is_some_and(|change| change.last_index_when_in_force == Some(last));
+        let needs_later_entry =
+            change.is_some_and(|change| change.stage == Stage::InForce { last_index: last });
         if needs_later_entry && let Err(error) = self.propose_empty_entry() {
             tracing::debug!("proposal dropped: {error}");
         }
@@ -272,7 +204,7 @@ impl<C> Replica<C> {
         }
     }
 
-    fn propose_empty_entry(&mut self) -> raft::Result<()> {
+    pub(super) fn propose_empty_entry(&mut self) -> raft::Result<()> {
         self.node.propose(Vec::new(), Vec::new())
     }
 
@@ -280,13 +212,13 @@ impl<C> Replica<C> {
         self.leadership.as_mut()?.change.take_if(|pending| which(pending))
     }
 
-    fn refuse_as_busy(&mut self, caller: Option<C>) {
+    pub(super) fn refuse_as_busy(&mut self, caller: Option<C>) {
         if let Some(caller) = caller {
             self.refuse_change(caller, MemberRefusal::ChangeInProgress);
         }
     }
 
-    fn refuse_change(&mut self, caller: C, refusal: MemberRefusal) {
+    pub(super) fn refuse_change(&mut self, caller: C, refusal: MemberRefusal) {
         self.reply(caller, Ok(Reply::Changed(Err(refusal))));
     }
 }

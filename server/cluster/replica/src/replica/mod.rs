@@ -9,14 +9,15 @@
 //! # The path of a call
 //!
 //! * [`event`]: the events that a replica handles, and the effects that it returns.
-//! * [`leadership`]: the state that only a leader has, and how it dispatches calls.
+//! * [`leadership`]: the state that only a leader has, such as its [`command_queue`].
+//! * [`dispatch`]: passes each new call to the code that handles it.
 //! * [`access`]: authorises calls by their token; [`ownership`] decides which permits a token can access.
 //! * [`operation_names`]: normalises operation names, and reports unknown operations.
 //! * [`attribution`]: records the caller of each change for the audit log.
 //! * [`propose`]: when the leader proposes a log entry.
-//! * [`packing`]: which commands go into the next entry.
+//! * [`packing`]: which commands go into the next entry; [`proposal`] holds the entry until it is applied.
 //! * [`ready`]: processes Raft's `Ready` (messages, writes, committed entries), and decides when messages may be sent.
-//! * [`apply`]: applies committed entries to the state machine, and replies with the results.
+//! * [`apply`]: applies committed entries to the state machine; [`results`] replies to their callers.
 //! * [`release_cache`]: caches recent releases, so that a retried release gets the original reply.
 //! * [`reads`]: queries, answered once a quorum has confirmed that this node leads.
 //! * [`planning`]: computes work estimates on a copy of the state, in the background.
@@ -24,6 +25,7 @@
 //! # Waiting for capacity
 //!
 //! * [`waiting`]: requests that wait for their turn, and when they are proposed; [`waiters`] holds them.
+//! * [`queue_updates`]: notifies the waiting queue of freed capacity and changed resources.
 //! * [`backdated_grants`]: grants the waiting requests for which capacity became available between two entries.
 //! * [`silence`]: passes over the requests of workers that send no heartbeats, and frees their slots; [`sessions`] holds them.
 //!
@@ -32,7 +34,7 @@
 //! * [`peer_events`]: handles messages and status reports from peers.
 //! * [`validate_message`]: checks messages before Raft steps them.
 //! * [`arrivals`]: the time at which each entry arrived in the log.
-//! * [`membership`]: adds members as learners, and removes members.
+//! * [`membership`]: adds members as learners, and removes members; [`removal`] first checks that a quorum will remain.
 //! * [`admission`]: assigns ids to new nodes, and promotes learners, which may replace a voter.
 //! * [`upgrade`]: chooses the highest log version that all members support.
 //! * [`leadership_transfer`]: planned transfers of leadership.
@@ -63,7 +65,9 @@ mod apply_observer;
 mod arrivals;
 mod attribution;
 mod backdated_grants;
+mod command_queue;
 mod control;
+mod dispatch;
 mod event;
 mod in_flight;
 mod leadership;
@@ -75,15 +79,20 @@ mod operation_names;
 mod ownership;
 mod packing;
 mod peer_events;
+mod peer_state;
 mod planning;
+mod proposal;
 mod propose;
 mod proxies;
 mod queue_figures;
 mod queue_samples;
+mod queue_updates;
 mod reads;
 mod ready;
 mod recent_delays;
 mod release_cache;
+mod removal;
+mod results;
 mod sessions;
 mod silence;
 mod slow_disk;
@@ -105,6 +114,7 @@ use raft::{
 };
 use tollgate_history::{QuotaUsers, RecentFailures};
 use tollgate_limiter::{CommandResult, LogVersion, Nanos, Stamp, seeded_bug};
+use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
 
 use crate::storage::{Recovered, WriteBatch, snapshot_file};
@@ -116,8 +126,9 @@ pub use self::{
     planning::EstimateJob,
 };
 use self::{
-    arrivals::ArrivalTimes, leadership::Leadership, leadership_transfer::LeadershipTransfer, ready::Writes,
-    release_cache::ReleaseCache, slow_disk::DiskLag, snapshots::Snapshots,
+    arrivals::ArrivalTimes, leadership::Leadership, leadership_transfer::LeadershipTransfer,
+    peer_state::PeerState, ready::Writes, release_cache::ReleaseCache, slow_disk::DiskLag,
+    snapshots::Snapshots,
 };
 use super::{
     call::{ReplicaError, Reply},
@@ -175,17 +186,6 @@ pub struct ReplicaConfig {
     pub message_bytes: u64,
     /// If set, election timeouts are derived from this seed, the node id and the term. Otherwise they are random.
     pub seed: Option<u64>,
-}
-
-/// The information that this node has gathered from a peer's messages.
-#[derive(Clone, Copy, Default)]
-struct PeerState {
-    /// The tick at which this node last received a message from the peer.
-    last_contact: u64,
-    /// Whether the peer had enough disk space according to its last status report. `false` until the first report.
-    has_disk_space: bool,
-    /// The highest log version that the peer supports, once it has announced one.
-    log_version: Option<LogVersion>,
 }
 
 /// One node's part of the Raft group. `C` identifies the caller that a reply goes to: a reply channel in a real node, or a number
@@ -361,6 +361,10 @@ impl<C> Replica<C> {
     /// Returns the current cluster time and wall time.
     fn stamp(&self, now: ClockReading) -> Stamp {
         self.clock.stamp(self.machine.limiter().now(), self.machine.voters(), now)
+    }
+
+    fn queue_time(&self, now: ClockReading) -> QueueTime {
+        QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) }
     }
 
     /// Advances Raft's timers, and runs all periodic checks.

@@ -1,4 +1,7 @@
-//! The permit requests that may wait and have no reply yet, counted by team (a group of tokens that share their permits).
+//! Tracks each permit request that may wait, from its arrival until it is answered or cancelled.
+//!
+//! A cancellation names only the number of its call, so the leader looks here for the request's id in the waiting queue. The
+//! requests are also counted by team (a group of tokens), because one team may fill only a part of the queue.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -20,8 +23,17 @@ struct OpenRequest {
 }
 
 impl OpenRequests {
-    /// Starts tracking a request, or updates its `waiter_id`, which is `None` while it is outside the waiting queue.
-    pub fn set(&mut self, number: CallNumber, waiter_id: Option<WaiterId>, team: Option<TokenId>) {
+    /// Records that a request is in the waiting queue. Starts tracking the request if it is new.
+    pub fn track_in_queue(&mut self, number: CallNumber, waiter_id: WaiterId, team: Option<TokenId>) {
+        self.track(number, Some(waiter_id), team);
+    }
+
+    /// Records that a request is outside the waiting queue, for example in a proposal. Starts tracking the request if it is new.
+    pub fn track_outside_queue(&mut self, number: CallNumber, team: Option<TokenId>) {
+        self.track(number, None, team);
+    }
+
+    fn track(&mut self, number: CallNumber, waiter_id: Option<WaiterId>, team: Option<TokenId>) {
         match self.by_number.entry(number) {
             Entry::Occupied(mut known) => known.get_mut().waiter_id = waiter_id,
             Entry::Vacant(new) => {

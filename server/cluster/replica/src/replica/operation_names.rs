@@ -17,15 +17,15 @@ impl<C> Replica<C> {
     /// Returns the call with its operation names normalised to their defined spelling.
     pub(super) fn normalise_operation_names(&mut self, mut call: Call) -> Call {
         match &mut call {
-            Call::Command { command: Command::Acquire(acquire), .. } => self.normalise_operations(acquire),
+            Call::Command { command: Command::Acquire(acquire), .. } => self.normalise_acquire(acquire),
             Call::Command { command: Command::Report(report), .. } => {
-                if let Some(operation) = self.defined_spelling(&report.resource, &report.operation) {
+                if let Some(operation) = self.correct_or_report(&report.resource, &report.operation) {
                     report.operation = operation;
                 }
             }
             Call::Query(Query::Estimate(work)) => {
                 for step in &mut work.steps {
-                    if let Some(operation) = self.defined_spelling(&step.resource, &step.operation) {
+                    if let Some(operation) = self.correct_or_report(&step.resource, &step.operation) {
                         step.operation = operation;
                     }
                 }
@@ -35,14 +35,14 @@ impl<C> Replica<C> {
         call
     }
 
-    fn normalise_operations(&mut self, acquire: &mut Arc<Acquire>) {
-        if let Some(operation) = self.defined_spelling(&acquire.resource, &acquire.operation) {
+    fn normalise_acquire(&mut self, acquire: &mut Arc<Acquire>) {
+        if let Some(operation) = self.correct_or_report(&acquire.resource, &acquire.operation) {
             Arc::make_mut(acquire).operation = operation;
         }
         // Loop by index, so that a shared request is copied only if a name has to change.
         for index in 0..acquire.alternatives.len() {
             let alternative = &acquire.alternatives[index];
-            if let Some(operation) = self.defined_spelling(&alternative.resource, &alternative.operation) {
+            if let Some(operation) = self.correct_or_report(&alternative.resource, &alternative.operation) {
                 Arc::make_mut(acquire).alternatives[index].operation = operation;
             }
         }
@@ -50,7 +50,7 @@ impl<C> Replica<C> {
 
     /// Returns the spelling of `operation` in the resource's definition, such as `search` for `Search`. Returns `None` if the
     /// spelling already matches or the operation is unknown. Also reports an unknown operation to monitoring.
-    fn defined_spelling(&mut self, resource: &ResourceName, operation: &Label) -> Option<Label> {
+    fn correct_or_report(&mut self, resource: &ResourceName, operation: &Label) -> Option<Label> {
         match self.machine.limiter().spelling(resource, operation) {
             Spelling::AsDefined => None,
             Spelling::Defined(operation) => Some(operation),

@@ -14,62 +14,15 @@
 
 use std::sync::Arc;
 
-use tollgate_limiter::{
-    Acquire, Command, CommandOutcome, CommandResult, Stamp, seeded_bug, state::READ_AHEAD,
-};
+use tollgate_limiter::{Acquire, Command, CommandOutcome, seeded_bug, state::READ_AHEAD};
 use tollgate_queue::QueueTime;
-use tollgate_runtime::clock::ClockReading;
 
-use super::{
-    super::{
-        call::{OpenCall, Reply},
-        entry::{COMMANDS_MAX, EntryBuilder},
-    },
-    CallSubject, Effect, Replica,
-    in_flight::CommandsByResource,
-};
-
-/// A log entry that the leader is filling with commands, and has not proposed yet.
-pub(super) struct DraftEntry<C> {
-    pub entry: EntryBuilder,
-    /// For each command, the client's call that waits for its result. `None` for the leader's own commands.
-    pub calls: Vec<Option<OpenCall<C>>>,
-    /// The commands of the log entry, by resource.
-    pub by_resource: CommandsByResource,
-    /// The last permit request that passed the check against the applied state. An identical request can skip that check, because
-    /// neither the state nor the time changes while a log entry is built.
-    last_with_room: Option<Arc<Acquire>>,
-}
-
-impl<C> DraftEntry<C> {
-    pub fn with_capacity(commands: usize) -> DraftEntry<C> {
-        DraftEntry {
-            entry: EntryBuilder::with_capacity(commands),
-            calls: Vec::with_capacity(commands),
-            by_resource: CommandsByResource::default(),
-            last_with_room: None,
-        }
-    }
-
-    /// Adds a permit request to the log entry. A request can name several resources, and `alternative` is the index of the
-    /// resource that it must use. With `None`, it gets any of them that has room.
-    pub fn push_acquire(&mut self, acquire: Arc<Acquire>, alternative: Option<u32>, call: OpenCall<C>) {
-        let position = self.entry.commands().len();
-        for resource in acquire.resources() {
-            self.by_resource.add(resource, position);
-        }
-        self.calls.push(Some(call));
-        self.entry.push(match alternative {
-            None => Command::Acquire(acquire),
-            Some(alternative) => Command::AcquireFrom { acquire, alternative },
-        });
-    }
-}
+use super::{CallSubject, Replica, command_queue::QueuedCommand, proposal::DraftEntry};
+use crate::{call::OpenCall, entry::COMMANDS_MAX};
 
 impl<C> Replica<C> {
     /// Builds a log entry from the retries that are ready, the queued commands, and the waiting requests that can be granted now.
-    pub(super) fn build_entry(&mut self, now: ClockReading, stamp: Stamp) -> DraftEntry<C> {
-        let queue_time = QueueTime { monotonic: now.monotonic, stamp };
+    pub(super) fn build_entry(&mut self, queue_time: QueueTime) -> DraftEntry<C> {
         let queued = self.leadership.as_ref().map_or(0, |leadership| leadership.command_queue.len());
         let mut draft = DraftEntry::with_capacity(queued.min(COMMANDS_MAX as usize));
         self.decide_held_retries(queue_time, &mut draft);
@@ -86,22 +39,19 @@ impl<C> Replica<C> {
         {
             // Prefetch the memory that the next commands will read. This only affects speed.
             if packed % READ_AHEAD == 0 {
-                self.machine
-                    .limiter()
-                    .read_ahead(leadership.command_queue.iter().map(|(command, _)| command));
+                self.machine.limiter().read_ahead(leadership.command_queue.commands());
             }
             match leadership.command_queue.pop_front() {
-                Some((Command::Acquire(acquire), Some(call))) => {
+                Some(QueuedCommand { command: Command::Acquire(acquire), call: Some(call) }) => {
                     self.decide_acquire(acquire, call, queue_time, draft)
                 }
-                Some((command, call)) => {
+                Some(QueuedCommand { command, call }) => {
                     let actors = &mut leadership.attribution.by_call;
                     if let Some(actor) = call.as_ref().and_then(|call| actors.remove(&call.number)) {
                         draft.entry.attribute_next(actor);
                     }
-                    self.reassign_slots(&command, draft);
-                    draft.calls.push(call);
-                    draft.entry.push(command);
+                    self.offer_freed_slots_to_queue(&command, draft);
+                    draft.push(command, call);
                 }
                 None => break,
             }
@@ -131,7 +81,8 @@ impl<C> Replica<C> {
                     self.send_result(call, Box::new(result), CallSubject::Acquire(acquire))
                 }
                 // If others wait for one of its resources, the request may use only the new instance, and so overtakes nobody.
-                _ => draft.push_acquire(acquire, others_wait.then_some(missing_instance_index), call),
+                _ if others_wait => draft.push_acquire_from(acquire, missing_instance_index, call),
+                _ => draft.push_acquire(acquire, call),
             }
         } else if !call.is_retry {
             self.decide_first_attempt(acquire, call, others_wait, queue_time, draft);
@@ -139,7 +90,7 @@ impl<C> Replica<C> {
             self.hold_retry(acquire, call, queue_time, draft);
         } else {
             // This retry overtakes nobody and cannot wait. Applying it finds the grant of an earlier attempt, if there is one.
-            draft.push_acquire(acquire, None, call);
+            draft.push_acquire(acquire, call);
         }
     }
 
@@ -178,14 +129,14 @@ impl<C> Replica<C> {
             match limiter.preview(queue_time.stamp, &acquire, own_resource_index) {
                 // The request would debit no limit, for example because its earlier attempt was already granted. It takes nothing
                 // from the waiting requests, so it can skip the queue.
-                Ok(Ok(debits)) if debits.is_empty() => draft.push_acquire(acquire, None, call),
+                Ok(Ok(debits)) if debits.is_empty() => draft.push_acquire(acquire, call),
                 // None of the request's resources has room, and the retry has no time left to wait. Propose it instead of denying
                 // it here, because this node may be deposed, and a newer leader may have granted an earlier attempt. (If an
                 // alternative resource has room, the request joins the waiting queue instead.)
                 _ if !call.has_wait_left(queue_time.monotonic)
                     && limiter.refusal(queue_time.stamp, &acquire).is_some() =>
                 {
-                    draft.push_acquire(acquire, None, call);
+                    draft.push_acquire(acquire, call);
                 }
                 _ => self.enter_waiting_queue(acquire, call, queue_time),
             }
@@ -220,29 +171,8 @@ impl<C> Replica<C> {
                 if !is_known_to_have_room {
                     draft.last_with_room = Some(acquire.clone());
                 }
-                draft.push_acquire(acquire, None, call);
+                draft.push_acquire(acquire, call);
             }
         }
-    }
-
-    /// Sends the limiter's result to the caller of a command. A denial also says how many requests wait ahead.
-    pub(super) fn send_result(
-        &mut self,
-        call: OpenCall<C>,
-        mut result: Box<CommandResult>,
-        about: CallSubject,
-    ) {
-        if let Some(leadership) = &mut self.leadership {
-            leadership.waiters.forget(&call);
-            if let (Ok(CommandOutcome::Denied(denial)), CallSubject::Acquire(acquire)) =
-                (&mut *result, &about)
-            {
-                denial.waiting_ahead =
-                    leadership.waiters.queue.waiting_ahead(acquire, denial, self.machine.limiter());
-            }
-        }
-        self.delays.record_result(&about, &result, call.waited);
-        let result = Ok(Reply::Command { result, waited: call.waited });
-        self.effects.push(Effect::Reply { caller: call.caller, result, about });
     }
 }

@@ -5,7 +5,8 @@ use tollgate_runtime::clock::ClockReading;
 
 use super::{
     super::{fatal::Fatal, handle::PeerEvent},
-    PeerState, Replica,
+    Replica,
+    peer_state::{PeerReport, PeerState},
 };
 
 impl<C> Replica<C> {
@@ -18,8 +19,7 @@ impl<C> Replica<C> {
             PeerEvent::Beat { from, wall, since, digest_index, digest, disk_is_low, log_version } => {
                 let peer = PeerState {
                     last_contact: self.ticks,
-                    has_disk_space: !disk_is_low,
-                    log_version: Some(log_version),
+                    last_report: Some(PeerReport { disk_is_low, log_version }),
                 };
                 self.peers.insert(from, peer);
                 self.clock.record_peer(from, wall, since, now);
@@ -41,10 +41,11 @@ impl<C> Replica<C> {
 
     /// Validates a peer's message and passes it to Raft. An invalid message is logged and dropped.
     fn step(&mut self, mut message: Message) -> Result<(), Fatal> {
-        if let Err(reason) = self.validate_message(&mut message)? {
+        if let Err(reason) = self.validate_message(&mut message) {
             tracing::warn!(from = message.from, kind = ?message.get_msg_type(), "dropped a message: {reason}");
             return Ok(());
         }
+        self.check_nothing_was_lost(&message)?;
         if let Some(last) = message.get_entries().last() {
             // A new log entry reaches followers before it is committed. An entry that is already committed on arrival is
             // therefore not new, and its timestamp may be arbitrarily old.

@@ -12,9 +12,8 @@ use super::{
         handle::OVERLOADED_RETRY_AFTER,
     },
     Replica,
-    in_flight::CommandsByResource,
-    leadership::{Leadership, Proposal},
-    packing::DraftEntry,
+    leadership::Leadership,
+    proposal::{CommandsByResource, DraftEntry, Proposal},
 };
 
 /// The maximum number of log writes that are not durable yet. At this limit, commands are batched for the next entry.
@@ -43,7 +42,7 @@ impl<C> Replica<C> {
         }
         let wall_at_most = self.resume_clock(now);
         let stamp = self.stamp(now);
-        let must_postpone = self.should_batch() || self.is_transferring_leadership();
+        let must_postpone = self.is_log_busy() || self.is_transferring_leadership();
         let Some(leadership) = &mut self.leadership else { return };
         let queue_time = QueueTime { monotonic: now.monotonic, stamp };
         // The waiting queue and the audit log read no clock, so update their time even if nothing is proposed.
@@ -55,7 +54,7 @@ impl<C> Replica<C> {
 
         if !must_postpone && let Some(wall_at_most) = wall_at_most {
             self.propose_backdated_grants(queue_time, wall_at_most);
-            let draft = self.build_entry(now, stamp);
+            let draft = self.build_entry(queue_time);
             self.propose_entry(draft, queue_time, wall_at_most);
         } else {
             // Nothing can be proposed now, but waiting requests must still time out.
@@ -106,7 +105,7 @@ impl<C> Replica<C> {
             // Raft dropped the proposal because too much data is uncommitted. The quorum is slow or lost.
             Err(error) => {
                 tracing::debug!("proposal dropped: {error}");
-                self.drop_proposal(entry, calls, &by_resource, registration_callers, queue_time);
+                self.handle_dropped_proposal(entry, calls, &by_resource, registration_callers, queue_time);
             }
         }
     }
@@ -120,7 +119,7 @@ impl<C> Replica<C> {
     }
 
     /// Whether too many writes or log entries are pending, so that new commands should wait for a later entry.
-    fn should_batch(&self) -> bool {
+    fn is_log_busy(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let uncommitted = log.last_index().saturating_sub(log.committed);
         let queued = self.leadership.as_ref().map_or(0, |leadership| leadership.command_queue.len());
@@ -135,7 +134,7 @@ impl<C> Replica<C> {
     /// Handles a log entry that Raft did not accept. Its permit requests return to the waiting queue if they have wait time left.
     /// Commands that give back undelivered permits or protect a worker's slots are queued again, because no client would
     /// resend them. All other calls are rejected.
-    fn drop_proposal(
+    fn handle_dropped_proposal(
         &mut self,
         entry: Entry,
         calls: Vec<Option<OpenCall<C>>>,
@@ -154,7 +153,7 @@ impl<C> Replica<C> {
             match (command, call) {
                 (command @ (Command::GiveBack(_) | Command::MarkAlive(_)), None) => {
                     if let Some(leadership) = &mut self.leadership {
-                        leadership.command_queue.push_back((command, None));
+                        leadership.command_queue.push_own(command);
                     }
                 }
                 (Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. }, Some(call))
@@ -164,7 +163,7 @@ impl<C> Replica<C> {
                 }
                 (_, Some(call)) => {
                     if let Some(leadership) = &mut self.leadership {
-                        leadership.waiters.forget(&call);
+                        leadership.waiters.stop_tracking(&call);
                     }
                     refused.push(call.caller);
                 }

@@ -6,21 +6,24 @@
 //! A proxy goes through these stages:
 //!
 //! 1. **Running.** It reports its upstreams (the vendor APIs that it serves) with `stays: true`, which means "expect more
-//!    reports". `store_report` keeps the report, and `watch` queues a record for the log. The proxy is then *watched*.
-//! 2. **Shutting down**, unless it crashes. It reports `stays: false`. `watch` removes the record, unless the proxy leaves behind
-//!    problems or a *backlog*: unfinished deferred calls in its store.
-//! 3. **Silent**, after [`SILENT_AFTER`] without a report. `select` lists an upstream as `BACKLOG_STRANDED` if no running proxy
+//!    reports". `store_report` keeps the report, and `update_record` queues a log record. The proxy is then *watched*.
+//! 2. **Shutting down**, unless it crashes. It reports `stays: false`. `update_record` removes the record, unless the proxy
+//!    leaves behind problems or a *backlog*: unfinished deferred calls in its store.
+//! 3. **Silent**, after [`SILENT_AFTER`] without a report. `list` lists an upstream as `BACKLOG_STRANDED` if no running proxy
 //!    has taken over its backlog, and otherwise as `GONE` if more reports were expected.
 //! 4. **Forgotten.** `sweep` shrinks the record as other proxies take over, and removes it once it is empty, or after
 //!    [`STRANDED_LISTED_FOR`].
+
+mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{LogVersion, Nanos, ResourceName, TokenId};
 
+use self::record::{StoreId, abandoned_upstreams, build_record, with_backlog_store, with_stranded_stores};
 use super::{
     super::{
-        call::{ProxyId, ProxyReport, ProxyRequest, ProxyUpstream, ReplicaError, Reply},
+        call::{ProxyId, ProxyReport, ProxyRequest, ReplicaError, Reply},
         entry::{Record, WatchedProxy},
         machine::WatchedProxies,
     },
@@ -47,12 +50,6 @@ const PROXIES_MAX: usize = 1_000;
 /// The maximum number of upstreams of all proxies together.
 const UPSTREAMS_MAX: usize = 20_000;
 
-/// Identifies a database of deferred calls. Several proxies can share a store.
-type StoreId = u64;
-
-/// An upstream's resource, and the store that holds its backlog. The store is `None` if there is no backlog to watch.
-type WatchedUpstream = (ResourceName, Option<StoreId>);
-
 /// What the leader knows about proxies. The parameter `watched` of its methods holds the records that are in the log.
 #[derive(Default)]
 pub(super) struct Proxies {
@@ -62,7 +59,7 @@ pub(super) struct Proxies {
     /// leader began to expect its reports.
     last_seen_at: BTreeMap<ProxyId, Nanos>,
     /// Changes to the set of watched proxies, to be written in the next log entry.
-    changes: BTreeMap<ProxyId, RecordChange>,
+    unwritten_changes: BTreeMap<ProxyId, RecordChange>,
     /// The requests that wait for each proxy's next report.
     requests: BTreeMap<ProxyId, Vec<ProxyRequest>>,
     unresolved: UnresolvedProblems,
@@ -91,7 +88,7 @@ impl ReceivedReport {
 impl Proxies {
     /// Takes the pending changes as records for the next log entry.
     pub fn take_records(&mut self) -> impl Iterator<Item = Record> {
-        std::mem::take(&mut self.changes).into_iter().map(|(id, change)| match change {
+        std::mem::take(&mut self.unwritten_changes).into_iter().map(|(id, change)| match change {
             RecordChange::Watch(proxy) => Record::WatchProxy(id, proxy),
             RecordChange::Forget => Record::ForgetProxy(id),
         })
@@ -145,7 +142,7 @@ impl Proxies {
 
     /// Starts, updates or stops watching a proxy, according to its report. The report says whether the proxy will keep
     /// running and which resources it serves. Any change is queued for the next log entry.
-    fn watch(&mut self, id: &ProxyId, report: &ProxyReport, watched: &WatchedProxies, now: Nanos) {
+    fn update_record(&mut self, id: &ProxyId, report: &ProxyReport, watched: &WatchedProxies, now: Nanos) {
         // A running proxy reports its problems to the next leader by itself.
         let problems = if self.logs_problems && !report.stays { problems_in(report) } else { Vec::new() };
         let Some(proxy) =
@@ -153,7 +150,7 @@ impl Proxies {
         else {
             // Nothing is left to watch. Remove the record, whether it is in the log or still on its way there.
             if self.last_seen_at.remove(id).is_some() || watched.contains_key(id) {
-                self.changes.insert(id.clone(), RecordChange::Forget);
+                self.unwritten_changes.insert(id.clone(), RecordChange::Forget);
             }
             return;
         };
@@ -161,7 +158,7 @@ impl Proxies {
             if !self.has_room_to_watch(id, report, watched) {
                 return;
             }
-            self.changes.insert(id.clone(), RecordChange::Watch(proxy));
+            self.unwritten_changes.insert(id.clone(), RecordChange::Watch(proxy));
         }
         self.last_seen_at.insert(id.clone(), now);
     }
@@ -169,7 +166,7 @@ impl Proxies {
     /// Whether the proxy's record fits beside the other records, both logged and pending.
     fn has_room_to_watch(&self, id: &ProxyId, report: &ProxyReport, watched: &WatchedProxies) -> bool {
         let others = watched.iter().filter(|(other, _)| *other != id).map(|(_, other)| other);
-        let pending = self.changes.values().filter_map(|change| match change {
+        let pending = self.unwritten_changes.values().filter_map(|change| match change {
             RecordChange::Watch(proxy) => Some(proxy),
             RecordChange::Forget => None,
         });
@@ -202,7 +199,7 @@ impl Proxies {
                 None
             };
             if remaining_record.as_ref() != Some(proxy) {
-                self.changes
+                self.unwritten_changes
                     .insert(id.clone(), remaining_record.map_or(RecordChange::Forget, RecordChange::Watch));
             }
         }
@@ -232,7 +229,7 @@ impl Proxies {
     }
 
     /// Returns the reports of the running and silent proxies, sorted by address, with only the upstreams that pass `is_wanted`.
-    fn select(
+    fn list(
         &self,
         watched: &WatchedProxies,
         now: Nanos,
@@ -253,7 +250,7 @@ impl Proxies {
         for (id, proxy) in watched {
             let Some(last_seen_at) = self.last_seen_at.get(id) else { continue };
             let silence = now.saturating_sub(*last_seen_at);
-            let is_being_forgotten = matches!(self.changes.get(id), Some(RecordChange::Forget));
+            let is_being_forgotten = matches!(self.unwritten_changes.get(id), Some(RecordChange::Forget));
             if silence < SILENT_AFTER || is_being_forgotten {
                 continue;
             }
@@ -285,63 +282,10 @@ fn store_for_request(report: &ProxyReport, request: &ProxyRequest) -> Option<Sto
     None
 }
 
-/// Lists the upstreams at which a silent proxy is missed, each with the problem that operators see.
-fn abandoned_upstreams(
-    proxy: &WatchedProxy,
-    served_backlogs: &BTreeSet<(ResourceName, StoreId)>,
-    is_wanted: &impl Fn(&ResourceName) -> bool,
-) -> Vec<ProxyUpstream> {
-    let mut upstreams = Vec::new();
-    for (resource, store) in with_stranded_stores(proxy, served_backlogs) {
-        let problem = match store {
-            Some(_) => "BACKLOG_STRANDED",
-            None if proxy.stays => "GONE",
-            None => continue,
-        };
-        if is_wanted(&resource) {
-            upstreams.push(ProxyUpstream { problem: problem.to_owned(), ..ProxyUpstream::idle(resource) });
-        }
-    }
-    upstreams
-}
-
 /// Whether a silent proxy is still missed: for [`GONE_LISTED_FOR`], and longer if some of its resources have no other proxy.
 fn is_still_missed(proxy: &WatchedProxy, silence: Nanos, served_resources: &BTreeSet<ResourceName>) -> bool {
     let is_replaced = proxy.upstreams.iter().all(|(resource, _)| served_resources.contains(resource));
     silence < GONE_LISTED_FOR || !is_replaced
-}
-
-/// Returns the upstream's resource, paired with its store's id if it has a backlog.
-fn with_backlog_store(upstream: &ProxyUpstream) -> WatchedUpstream {
-    let backlog = upstream.deferred.as_ref().filter(|calls| calls.waiting > 0);
-    (upstream.resource.clone(), backlog.map(|calls| calls.store))
-}
-
-/// Builds the log's record of a proxy. If the proxy is not expected to run, only upstreams with a backlog are kept.
-/// Returns `None` if nothing is left to watch.
-fn build_record(
-    upstreams: impl Iterator<Item = WatchedUpstream>,
-    is_expected_to_run: bool,
-    problems: Vec<ProxyUpstream>,
-) -> Option<WatchedProxy> {
-    let upstreams: Vec<_> = upstreams.filter(|(_, store)| is_expected_to_run || store.is_some()).collect();
-    if upstreams.is_empty() && problems.is_empty() {
-        return None;
-    }
-    Some(WatchedProxy { upstreams, stays: is_expected_to_run, problems })
-}
-
-/// Lists all resources of a silent proxy. A resource is paired with its store's id if it has a backlog that no running proxy
-/// serves, and otherwise with `None`.
-fn with_stranded_stores(
-    proxy: &WatchedProxy,
-    served_backlogs: &BTreeSet<(ResourceName, StoreId)>,
-) -> impl Iterator<Item = WatchedUpstream> {
-    let upstreams = proxy.upstreams.iter();
-    upstreams.map(|(resource, store)| {
-        let unserved = store.filter(|store| !served_backlogs.contains(&(resource.clone(), *store)));
-        (resource.clone(), unserved)
-    })
 }
 
 /// Whether adding `report` stays within the limits on proxies and upstreams. `others` yields each other proxy's number of
@@ -366,9 +310,9 @@ impl<C> Replica<C> {
             return self.reply(caller, Err(ReplicaError::NotLeader { leader: None }));
         };
         if log_has_proxies {
-            leadership.proxies.watch(&id, &report, self.machine.proxies(), now);
+            leadership.proxies.update_record(&id, &report, self.machine.proxies(), now);
         }
-        leadership.needs_entry |= !self.disk_is_low && !leadership.proxies.changes.is_empty();
+        leadership.needs_entry |= !self.disk_is_low && !leadership.proxies.unwritten_changes.is_empty();
         let requests = leadership.proxies.requests.remove(&id).unwrap_or_default();
         let stored = leadership.proxies.store_report(id, report, now);
         let reply = if requests.is_empty() { Reply::ProxyListed } else { Reply::ProxyListedWith(requests) };
@@ -388,7 +332,7 @@ impl<C> Replica<C> {
                 .proxies
                 .unresolved
                 .sweep(now.saturating_sub(STRANDED_LISTED_FOR), |name| limiter.has_resource(name));
-            leadership.needs_entry |= !self.disk_is_low && !leadership.proxies.changes.is_empty();
+            leadership.needs_entry |= !self.disk_is_low && !leadership.proxies.unwritten_changes.is_empty();
         }
     }
 
@@ -403,7 +347,7 @@ impl<C> Replica<C> {
     pub(super) fn proxies(&self, now: Nanos, is_wanted: impl Fn(&ResourceName) -> bool) -> Vec<ProxyReport> {
         let Some(leadership) = &self.leadership else { return Vec::new() };
         let is_wanted = |name: &ResourceName| is_wanted(name) && self.machine.limiter().has_resource(name);
-        leadership.proxies.select(self.machine.proxies(), now, is_wanted)
+        leadership.proxies.list(self.machine.proxies(), now, is_wanted)
     }
 }
 

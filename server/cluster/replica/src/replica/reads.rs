@@ -145,7 +145,7 @@ impl<C> Replica<C> {
     /// Answers the queries for which a quorum has confirmed this node's leadership, once the log is applied up to the commit
     /// index of that confirmation.
     pub(super) fn answer_reads(&mut self, now: ClockReading) {
-        let queue_time = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
+        let queue_time = self.queue_time(now);
         let applied = self.machine.index();
         while let Some(leadership) = &mut self.leadership
             && let Some(reads) = leadership.reads.take_answerable(applied)

@@ -10,7 +10,7 @@
 //!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
-use std::{collections::VecDeque, mem, sync::Arc};
+use std::{mem, sync::Arc};
 
 use tollgate_limiter::{
     Acquire, Command, CommandOutcome, Denial, Grant, Limiter, Nanos, PermitId, seeded_bug,
@@ -21,6 +21,7 @@ use tollgate_runtime::clock::ClockReading;
 use super::{
     super::call::{OpenCall, Worker},
     CallSubject, Replica,
+    command_queue::CommandQueue,
     leadership::Leadership,
     sessions::Session,
     waiters::Waiters,
@@ -53,11 +54,11 @@ impl<C> Replica<C> {
                 && self.machine.limiter().follows_session(permit, worker.team, &worker.session)
             {
                 session.permits.insert(permit);
-                command_queue.push_back((Command::MarkAlive(permit), None));
+                command_queue.push_own(Command::MarkAlive(permit));
             }
         }
         for (acquire, call) in mem::take(&mut session.parked_requests) {
-            let queue_time = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
+            let queue_time = self.queue_time(now);
             self.requeue(acquire, call, queue_time);
         }
     }
@@ -74,7 +75,7 @@ impl<C> Replica<C> {
         let is_new_to_session = sessions.get_or_create(worker, now).permits.insert(grant.permit);
         // A retry gets the permit of its earlier attempt, whose slots may already be scheduled to be freed. Undo that.
         if is_new_to_session && grant.replayed {
-            command_queue.push_back((Command::MarkAlive(grant.permit), None));
+            command_queue.push_own(Command::MarkAlive(grant.permit));
         }
         if grant.use_within.is_none() && !seeded_bug!("silent-workers-send-late") {
             // The worker may already have been silent for `PAUSE_AFTER` when it is granted the permit.
@@ -85,13 +86,13 @@ impl<C> Replica<C> {
 
     /// Pauses the sessions that have fallen silent, and frees their slots. Called on every tick.
     pub(super) fn check_session_timeouts(&mut self, now: ClockReading) {
-        let queue_time = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
+        let queue_time = self.queue_time(now);
         let now = now.monotonic;
         let Some(leadership) = &self.leadership else { return };
         if now < leadership.sessions.checked_at + CHECK_INTERVAL {
             return;
         }
-        self.record_disruption(now);
+        self.check_for_disruption(now);
         self.sweep_sessions(queue_time);
     }
 
@@ -110,7 +111,7 @@ impl<C> Replica<C> {
 
             // Park the silent worker's requests in its session, where they can still time out.
             if !seeded_bug!("silent-workers-are-served") {
-                pause(session, waiters);
+                pause_session(session, waiters);
             }
             let is_cancelled_or_timed_out =
                 |(_, call): &mut (_, OpenCall<C>)| !waiters.wants_reply(call) || !call.has_wait_left(now);
@@ -140,7 +141,7 @@ impl<C> Replica<C> {
 
     /// Records if heartbeats may be missing through the cluster's own fault: this node has stalled, is overloaded or cannot
     /// write, or it has lost a follower through which workers may have sent them.
-    fn record_disruption(&mut self, now: Nanos) {
+    fn check_for_disruption(&mut self, now: Nanos) {
         let members = self.machine.members().by_id.keys();
         let peers_in_contact = members.filter(|id| self.recent_peer(**id).is_some()).count();
         let Some(leadership) = &mut self.leadership else { return };
@@ -170,11 +171,10 @@ impl<C> Replica<C> {
 }
 
 /// Takes the session's requests out of the waiting queue.
-fn pause<C>(session: &mut Session<C>, waiters: &mut Waiters<C>) {
+fn pause_session<C>(session: &mut Session<C>, waiters: &mut Waiters<C>) {
     session.is_paused = true;
     for number in mem::take(&mut session.waiting) {
-        let waiter_id = waiters.open.take_waiter_id(number);
-        if let Some(waiter) = waiter_id.and_then(|waiter_id| waiters.queue.leave(waiter_id)) {
+        if let Some(waiter) = waiters.take_out_of_queue(number) {
             session.parked_requests.push((waiter.acquire, waiter.caller));
         }
     }
@@ -185,14 +185,14 @@ fn mark_permits_silent<C>(
     worker: &Worker,
     session: &mut Session<C>,
     limiter: &Limiter,
-    command_queue: &mut VecDeque<(Command, Option<OpenCall<C>>)>,
+    command_queue: &mut CommandQueue<C>,
 ) -> u64 {
     let mut silent_permits = 0;
     for permit in mem::take(&mut session.permits) {
         if limiter.follows_session(permit, worker.team, &worker.session)
             && !seeded_bug!("silent-workers-keep-slots")
         {
-            command_queue.push_back((Command::MarkSilent(permit), None));
+            command_queue.push_own(Command::MarkSilent(permit));
             silent_permits += 1;
         }
     }

@@ -45,7 +45,7 @@ impl<C> Replica<C> {
         if id == self.config.id {
             return Some(self.config.log_version);
         }
-        let announced = self.peers.get(&id).and_then(|peer| peer.log_version);
+        let announced = self.peers.get(&id).and_then(|peer| peer.announced_log_version());
         announced.or_else(|| self.machine.members().by_id.get(&id)?.log_version)
     }
 
@@ -75,23 +75,8 @@ impl<C> Replica<C> {
     /// Advances a rolling upgrade, on the leader. Once all members support a higher log version, requests a log entry, which
     /// switches to that version. Also records each member's announced version in the replicated state.
     pub(super) fn advance_upgrade(&mut self) {
-        let log_version = self.machine.log_version();
-        let can_upgrade = self.common_log_version() > log_version;
-        let mut new_announcements = Vec::new();
-        if log_version >= LogVersion::MEMBER_VERSIONS_ARE_RECORDED {
-            for member in self.machine.members().by_id.values() {
-                if let Some(announced) = self.announced_log_version(member.id)
-                    && member.log_version != Some(announced)
-                    && let Some(incarnation) = member.incarnation
-                {
-                    new_announcements.push(Registration {
-                        id: member.id,
-                        incarnation,
-                        log_version: Some(announced),
-                    });
-                }
-            }
-        }
+        let can_upgrade = self.common_log_version() > self.machine.log_version();
+        let new_announcements = self.unrecorded_announcements();
 
         let Some(leadership) = &mut self.leadership else { return };
         // Wait until no proposal is pending, because a pending log entry may already record the new versions.
@@ -101,5 +86,22 @@ impl<C> Replica<C> {
                 .registrations
                 .extend(new_announcements.into_iter().map(|registration| (registration, None)));
         }
+    }
+
+    /// Returns a registration for each member whose announced log version differs from the version in the replicated state.
+    fn unrecorded_announcements(&self) -> Vec<Registration> {
+        if self.machine.log_version() < LogVersion::MEMBER_VERSIONS_ARE_RECORDED {
+            return Vec::new();
+        }
+        let mut registrations = Vec::new();
+        for member in self.machine.members().by_id.values() {
+            if let Some(announced) = self.announced_log_version(member.id)
+                && member.log_version != Some(announced)
+                && let Some(incarnation) = member.incarnation
+            {
+                registrations.push(Registration { id: member.id, incarnation, log_version: Some(announced) });
+            }
+        }
+        registrations
     }
 }

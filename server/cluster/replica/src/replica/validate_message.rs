@@ -11,37 +11,25 @@ const NUMBER_MAX: u64 = 1 << 60;
 type DropReason = &'static str;
 
 impl<C> Replica<C> {
-    /// Validates a message from the network. The inner error is the reason to drop the message. The outer error is fatal: this
-    /// node has lost entries that it acknowledged to the leader.
-    pub(super) fn validate_message(
-        &mut self,
-        message: &mut Message,
-    ) -> Result<Result<(), DropReason>, Fatal> {
-        if let Err(reason) = self.validate_header(message) {
-            return Ok(Err(reason));
-        }
+    /// Validates a message from the network. If it carries a snapshot, also takes the snapshot's data out of the message.
+    pub(super) fn validate_message(&mut self, message: &mut Message) -> Result<(), DropReason> {
+        self.validate_header(message)?;
         if message.term < self.node.raft.term {
             // The message is from an earlier term, so Raft will read nothing but its term. Discard any snapshot in it instead of
             // validating it.
             message.take_snapshot();
-            return Ok(Ok(()));
+            return Ok(());
         }
-        Ok(match message.get_msg_type() {
+        match message.get_msg_type() {
             MessageType::MsgAppend => self.validate_leader(message).and_then(|()| validate_entries(message)),
-            MessageType::MsgHeartbeat => {
-                let validated = self.validate_leader(message);
-                if validated.is_ok() {
-                    self.check_nothing_was_lost(message)?;
-                }
-                validated
-            }
+            MessageType::MsgHeartbeat => self.validate_leader(message),
             MessageType::MsgSnapshot => {
                 self.validate_leader(message).and_then(|()| self.validate_and_stage_snapshot(message))
             }
             MessageType::MsgTimeoutNow => self.validate_leadership_handover(message),
             MessageType::MsgAppendResponse => self.validate_append_response(message),
             _ => Ok(()),
-        })
+        }
     }
 
     fn validate_header(&self, message: &Message) -> Result<(), DropReason> {
@@ -95,10 +83,12 @@ impl<C> Replica<C> {
     }
 
     /// Fails if a heartbeat's commit index is beyond this node's log. The leader never sends a commit index above what this node
-    /// has acknowledged, so entries were lost.
-    fn check_nothing_was_lost(&self, message: &Message) -> Result<(), Fatal> {
+    /// has acknowledged, so entries were lost. Call this only for a valid message.
+    pub(super) fn check_nothing_was_lost(&self, message: &Message) -> Result<(), Fatal> {
         let last = self.node.raft.raft_log.last_index();
-        if message.commit > last {
+        let is_current_heartbeat =
+            message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.node.raft.term;
+        if is_current_heartbeat && message.commit > last {
             return Err(Fatal::LostEntries { last, acknowledged: message.commit, leader: message.from });
         }
         Ok(())

@@ -10,7 +10,8 @@ use super::{
         handle::Status,
         members::NodeId,
     },
-    ELECTION_TICKS, PeerState, Replica,
+    ELECTION_TICKS, Replica,
+    peer_state::PeerState,
 };
 
 impl<C> Replica<C> {
@@ -99,10 +100,7 @@ impl<C> Replica<C> {
     }
 
     fn has_peer_reported_low_disk(&self, id: NodeId) -> bool {
-        let Some(peer) = self.recent_peer(id) else { return false };
-        // A peer's first status report brings both its log version and its disk space.
-        let has_reported = peer.log_version.is_some();
-        has_reported && !peer.has_disk_space
+        self.recent_peer(id).is_some_and(|peer| peer.has_reported_low_disk())
     }
 
     /// The state of a peer, if there was contact with it within an election timeout.

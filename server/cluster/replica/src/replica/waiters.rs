@@ -11,13 +11,12 @@ use std::{
     sync::Arc,
 };
 
-use tollgate_limiter::{Acquire, Nanos, ResourceName, TokenId, seeded_bug};
-use tollgate_queue::{QueueTime, Turn, WaitingQueue};
+use tollgate_limiter::{Acquire, Nanos, ResourceName, seeded_bug};
+use tollgate_queue::{QueueTime, Turn, Waiter, WaitingQueue};
 
 use super::{
     super::call::{CallNumber, OpenCall},
     in_flight::InFlight,
-    leadership::Leadership,
     open_requests::OpenRequests,
 };
 
@@ -101,10 +100,16 @@ impl<C> Waiters<C> {
         self.resent.grace_ends_at = now + grace;
     }
 
-    /// Starts tracking a request that may wait, so that its client can cancel it. The request also counts towards the limit on
-    /// waiting requests for `team`, the caller's group of tokens.
-    pub fn track(&mut self, number: CallNumber, team: Option<TokenId>) {
-        self.open.set(number, None, team);
+    /// Stops tracking a request that its client has cancelled. Returns the request if it was in the waiting queue.
+    pub fn cancel(&mut self, number: CallNumber) -> Option<Waiter<OpenCall<C>>> {
+        let waiter_id = self.open.remove(number)?;
+        self.queue.leave(waiter_id)
+    }
+
+    /// Takes a request out of the waiting queue. Its client still wants a reply, so the request stays tracked.
+    pub fn take_out_of_queue(&mut self, number: CallNumber) -> Option<Waiter<OpenCall<C>>> {
+        let waiter_id = self.open.take_waiter_id(number)?;
+        self.queue.leave(waiter_id)
     }
 
     /// Whether the caller still wants the reply. Always true for a request that is not allowed to wait, because the cancellation
@@ -114,7 +119,7 @@ impl<C> Waiters<C> {
     }
 
     /// Stops tracking a request that is about to get its reply.
-    pub fn forget(&mut self, call: &OpenCall<C>) {
+    pub fn stop_tracking(&mut self, call: &OpenCall<C>) {
         if call.may_wait() {
             self.open.remove(call.number);
         }
@@ -125,7 +130,7 @@ impl<C> Waiters<C> {
         self.queue.has_waiters(resource)
     }
 
-    /// Whether the leader should check now if any waiting request or postponed retry can be decided.
+    /// Whether the leader should check now if any waiting request or held retry can be decided.
     pub fn are_due(&self, now: Nanos) -> bool {
         !self.retries.is_empty() || self.is_check_due(now)
     }
@@ -165,7 +170,7 @@ impl<C> Waiters<C> {
 
     /// Removes and returns the waiting requests that a token bucket could have granted between the times `since` and `queue_time`.
     /// See [`WaitingQueue::catch_up`].
-    pub fn catch_up(
+    pub fn dequeue_backdated(
         &mut self,
         since: QueueTime,
         queue_time: QueueTime,
@@ -199,10 +204,18 @@ impl<C> Waiters<C> {
         self.must_check_at_once = true;
     }
 
-    /// Postpones a retried request until the log is applied up to `awaited_index`, because those entries may grant the
+    /// Holds a retried request until the log is applied up to `awaited_index`, because those entries may grant the
     /// request's earlier attempt.
     pub fn hold_retry(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, awaited_index: u64) {
         self.retries.push_back(HeldRetry { awaited_index, acquire, call });
+    }
+
+    pub fn index_awaited_by_oldest_retry(&self) -> Option<u64> {
+        self.retries.front().map(|retry| retry.awaited_index)
+    }
+
+    pub fn pop_oldest_retry(&mut self) -> Option<(Arc<Acquire>, OpenCall<C>)> {
+        self.retries.pop_front().map(|retry| (retry.acquire, retry.call))
     }
 
     /// The callers of all requests that are in the queue, or are held as retries.
@@ -224,18 +237,5 @@ impl<C> Waiters<C> {
             return Some(wake.map_or(grace_end, |wake| wake.min(grace_end)));
         }
         wake
-    }
-}
-
-impl<C> Leadership<C> {
-    /// Removes and returns the oldest postponed retry, if all log entries proposed before its arrival have been applied or
-    /// dropped. `applied` is the index of the last applied entry.
-    pub fn take_retry(&mut self, applied: u64) -> Option<(Arc<Acquire>, OpenCall<C>)> {
-        let oldest = self.waiters.retries.front()?;
-        // Without pending proposals, nothing is left that could grant the earlier attempt.
-        if applied < oldest.awaited_index && !self.proposals.is_empty() {
-            return None;
-        }
-        self.waiters.retries.pop_front().map(|retry| (retry.acquire, retry.call))
     }
 }

@@ -1,23 +1,17 @@
 //! Requests that wait on the leader until their resource has room, and it is their turn.
 //!
-//! The queue (crate `tollgate-queue`) decides whose turn it is. This file reports events to the queue, and proposes the
+//! The queue (crate `tollgate-queue`) decides whose turn it is. This file adds requests to the queue, and proposes the
 //! requests that it chooses.
 //!
 //! # The path of a request
 //!
 //! 1. `enter_waiting_queue` adds a request that cannot be granted yet.
-//! 2. `report_to_queue` and `reassign_slots` notify the queue when capacity is freed.
+//! 2. [`super::queue_updates`] notifies the queue when capacity is freed.
 //! 3. `serve_waiters` takes the request out. `propose_waiter` adds it to the next log entry, or `end_wait` denies it.
-//! 4. `finish_command` replies once the entry is applied. If the capacity is gone by then, `requeue` returns to step 1.
+//! 4. [`super::results`] replies once the entry is applied. If the capacity is gone by then, `requeue` returns to step 1.
 //!
-//! # Cancellation
-//!
-//! `waiters.open` lists each request that may wait, for as long as its client wants a reply:
-//!
-//! * In the waiting queue, the request is listed with its id there (`open.set`), so that `cancel` can take it out.
-//! * Elsewhere, such as in the command queue or a proposal, it is listed without an id (`track`). `cancel` only removes it from
-//!   the list, and later steps drop the request because `wants_reply` is false.
-//! * A reply removes it from the list too (`forget`).
+//! A client can cancel its request at any step. `cancel` takes the request out of the queue if it is there. Otherwise a later
+//! step drops the request because `wants_reply` is false, or gives its permit back if it was already proposed and is granted.
 //!
 //! # The queue and the log
 //!
@@ -30,23 +24,18 @@
 //!   the next leader with the time that they have waited. For its first [`super::waiters::RESEND_GRACE_PERIOD`], a new leader
 //!   grants no waiting request at a resource that receives such retries, so that they regain their old order.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use tollgate_limiter::{
-    Acquire, Command, CommandOutcome, CommandResult, Freed, Nanos, ResourceName, seeded_bug,
-};
+use tollgate_limiter::{Acquire, Command, CommandResult, Nanos, seeded_bug};
 use tollgate_queue::{Bound, Full, MAX_WAITERS, QueueTime, Turn, Waiter};
 use tollgate_runtime::clock::ClockReading;
 
 use super::{
-    super::{
-        call::{CallNumber, FullQueue, OpenCall, ReplicaError},
-        entry::Entry,
-    },
+    super::call::{CallNumber, FullQueue, OpenCall, ReplicaError},
     CallSubject, Effect, Replica,
     in_flight::InFlight,
     leadership::Leadership,
-    packing::DraftEntry,
+    proposal::DraftEntry,
 };
 use crate::observer::Observation;
 
@@ -70,10 +59,7 @@ impl<C> Replica<C> {
         if seeded_bug!("cancelled-is-granted") {
             return;
         }
-        let waiters = &mut leadership.waiters;
-        if let Some(waiter_id) = waiters.open.remove(number)
-            && let Some(waiter) = waiters.queue.leave(waiter_id)
-        {
+        if let Some(waiter) = leadership.waiters.cancel(number) {
             let after = waiter.caller.waited_by(now.monotonic);
             self.observe(Observation::GaveUp { after });
         }
@@ -121,12 +107,12 @@ impl<C> Replica<C> {
         match waiters.queue.enter(waiter, self.machine.limiter(), queue_time) {
             Ok(waiter_id) => {
                 if may_wait {
-                    waiters.open.set(number, Some(waiter_id), team);
+                    waiters.open.track_in_queue(number, waiter_id, team);
                 }
             }
             Err(Full { waiter, bound }) => {
                 let Waiter { acquire, caller: call, .. } = waiter;
-                waiters.forget(&call);
+                waiters.stop_tracking(&call);
                 let about = CallSubject::Acquire(acquire);
                 let result = Err(queue_full_error(bound));
                 self.effects.push(Effect::Reply { caller: call.caller, result, about });
@@ -150,7 +136,7 @@ impl<C> Replica<C> {
     /// Replies to the requests whose wait has timed out. Used while the leader cannot propose log entries, and so cannot grant
     /// any request.
     pub(super) fn time_out_waiters(&mut self, now: ClockReading) {
-        let queue_time = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
+        let queue_time = self.queue_time(now);
         let max_grants = 0;
         for turn in self.dequeue_ready(queue_time, max_grants, None) {
             if let Turn::Refuse { waiter, answer: result, .. } = turn {
@@ -173,25 +159,6 @@ impl<C> Replica<C> {
         waiters.dequeue_ready(queue_time, max_grants, &in_flight)
     }
 
-    /// If the command frees concurrency slots, wakes the requests that wait for them, so that the same log entry can grant the
-    /// slots again. Otherwise the slots would stay unused until the next entry commits.
-    pub(super) fn reassign_slots(&mut self, command: &Command, draft: &mut DraftEntry<C>) {
-        let Some(Leadership { waiters, .. }) = &mut self.leadership else { return };
-        let limiter = self.machine.limiter();
-        if matches!(command, Command::Release(_) | Command::GiveBack(_))
-            && !waiters.queue.is_empty()
-            && !seeded_bug!("one-turn-a-round")
-            && let Some(freed) = limiter.freed_by(command)
-            && waiters.has_waiters(&freed.resource)
-            && limiter.has_slots(&freed.resource)
-        {
-            // Index the command, which is added to the entry next, so that the queue's copy of the resource has the free slots.
-            let position = draft.entry.commands().len();
-            draft.by_resource.add(&freed.resource, position);
-            waiters.queue.on_capacity_freed(&freed, limiter);
-        }
-    }
-
     /// Adds a request that the queue has chosen to the log entry, unless its access token was revoked or expired while it waited.
     pub(super) fn propose_waiter(
         &mut self,
@@ -208,30 +175,21 @@ impl<C> Replica<C> {
             && call.may_wait()
         {
             // The request has left the waiting queue, but its client can still cancel it.
-            leadership.waiters.track(call.number, acquire.team);
+            leadership.waiters.open.track_outside_queue(call.number, acquire.team);
         }
         call.waited = call.waited_by(queue_time.monotonic);
-        // If the request accepts several resources, pin it to the resource that the queue has chosen.
-        let alternative = if acquire.alternatives.is_empty() { None } else { Some(alternative) };
-        draft.push_acquire(acquire, alternative, call);
-    }
-
-    /// Checks all waiting requests again after the log version has risen. An upgrade can lift a temporary rate reduction that was
-    /// blocking them.
-    pub(super) fn recheck_all_waiting(&mut self) {
-        let Some(Leadership { waiters, .. }) = &mut self.leadership else { return };
-        let waiting = waiters.queue.longest(usize::MAX);
-        let resources: Vec<_> = waiting.into_iter().map(|(resource, _)| resource.clone()).collect();
-        for resource in &resources {
-            waiters.queue.on_resource_changed(resource);
+        if acquire.alternatives.is_empty() {
+            draft.push_acquire(acquire, call);
+        } else {
+            // Pin the request to the resource that the queue has chosen.
+            draft.push_acquire_from(acquire, alternative, call);
         }
-        waiters.wake_now();
     }
 
     /// Rejects a waiting request whose token was revoked or has expired. The next request in the queue gets the capacity instead.
     fn refuse_revoked(&mut self, acquire: &Acquire, call: OpenCall<C>) {
         if let Some(Leadership { waiters, .. }) = &mut self.leadership {
-            waiters.forget(&call);
+            waiters.stop_tracking(&call);
             for resource in acquire.resources() {
                 waiters.queue.on_resource_changed(resource);
             }
@@ -265,100 +223,16 @@ impl<C> Replica<C> {
     fn return_to_command_queue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>) {
         let Some(leadership) = &mut self.leadership else { return };
         if call.may_wait() {
-            leadership.waiters.track(call.number, acquire.team);
+            leadership.waiters.open.track_outside_queue(call.number, acquire.team);
         }
-        leadership.command_queue.push_back((Command::Acquire(acquire), Some(call)));
+        leadership.command_queue.push_for_client(Command::Acquire(acquire), call);
     }
 
-    /// Sends the result of an applied command to its caller. A permit request may have been denied because an earlier log entry
-    /// took its capacity. If that request has wait time left, it returns to its position in the queue and gets no reply yet.
-    pub(super) fn finish_command(
-        &mut self,
-        command: Command,
-        call: OpenCall<C>,
-        mut result: Box<CommandResult>,
-        now: ClockReading,
-    ) {
-        if let (Some(worker), Ok(CommandOutcome::Granted(grant))) = (&call.worker, &mut *result) {
-            self.bind_to_session(worker, grant, now.monotonic);
-        }
-        match (&*result, CallSubject::from_command(command)) {
-            (Ok(CommandOutcome::Denied(_)), CallSubject::Acquire(acquire))
-                if call.has_wait_left(now.monotonic) =>
-            {
-                let queue_time = QueueTime { monotonic: now.monotonic, stamp: self.stamp(now) };
-                self.requeue(acquire, call, queue_time);
-            }
-            (_, about) => self.send_result(call, result, about),
-        }
-    }
-
-    /// Returns a request whose proposal failed to the waiting queue, unless its client has cancelled it.
+    /// Returns a request to the waiting queue after a failed proposal or a paused session, unless its client has cancelled it.
     pub(super) fn requeue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>, queue_time: QueueTime) {
         if self.leadership.as_ref().is_some_and(|leadership| leadership.waiters.wants_reply(&call)) {
             self.enter_waiting_queue(acquire, call, queue_time);
         }
-    }
-
-    /// Returns the capacity that `entry` will free. Call this before applying the log entry.
-    pub(super) fn freed_by(&self, entry: &Entry) -> Vec<Freed> {
-        let limiter = self.machine.limiter();
-        match &self.leadership {
-            Some(leadership) if !leadership.waiters.queue.is_empty() => {
-                entry.commands.iter().filter_map(|command| limiter.freed_by(command)).collect()
-            }
-            _ => Vec::new(),
-        }
-    }
-
-    /// Tells the waiting queue which resources an applied log entry has changed, and which capacity the entry has freed.
-    pub(super) fn report_to_queue(&mut self, entry: &Entry, results: &[CommandResult], freed: &[Freed]) {
-        let Some(leadership) = &mut self.leadership else { return };
-        let queue = &mut leadership.waiters.queue;
-        if queue.is_empty() {
-            return;
-        }
-        for freed in freed {
-            queue.on_capacity_freed(freed, self.machine.limiter());
-        }
-
-        let mut changed = BTreeSet::new();
-        for (command, result) in entry.commands.iter().zip(results) {
-            changed.extend(resource_to_recheck(command, result));
-        }
-        changed.extend(self.machine.limiter().changed_instances());
-        for resource in changed {
-            queue.on_resource_changed(resource);
-        }
-    }
-}
-
-/// Returns the resource whose waiting requests must be checked again after this command, if any.
-fn resource_to_recheck<'a>(command: &'a Command, result: &CommandResult) -> Option<&'a ResourceName> {
-    match result {
-        // A request that was rejected, or got the permit of an earlier attempt, did not use capacity that the queue had counted
-        // as used. The queue cannot predict these outcomes: it does not know request ids, a token's usage of other resources, the
-        // number of leases, or feedback that has just arrived.
-        Ok(CommandOutcome::Denied(_)) | Err(_) => requested_resource(command),
-        Ok(CommandOutcome::Granted(grant)) if grant.replayed => requested_resource(command),
-        Ok(CommandOutcome::Restricted) => restricted_resource(command),
-        // An administrative change, such as a higher limit, can unblock requests. Invalidating cached responses cannot.
-        Ok(_) => command.administered_resource(),
-    }
-}
-
-fn requested_resource(command: &Command) -> Option<&ResourceName> {
-    match command {
-        Command::Acquire(acquire) => Some(&acquire.resource),
-        Command::AcquireFrom { acquire, alternative } => acquire.resources().nth(*alternative as usize),
-        _ => None,
-    }
-}
-
-fn restricted_resource(command: &Command) -> Option<&ResourceName> {
-    match command {
-        Command::Restrict(restrict) => Some(&restrict.resource),
-        _ => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests how the leader tracks running and silent proxies.
 
 use super::*;
+use crate::call::ProxyUpstream;
 
 fn report(address: &str, upstreams: usize) -> (ProxyId, ProxyReport) {
     let upstreams = vec![ProxyUpstream::idle(ResourceName::new("a").unwrap()); upstreams];
@@ -42,7 +43,7 @@ fn problems_reported_by_a_stopped_proxy_survive_a_change_of_leader() {
         let mut watched = WatchedProxies::new();
         let mut old = Proxies::default();
         old.restore_problems(&watched, Nanos::ZERO);
-        old.watch(&id, &last_report, &watched, Nanos::ZERO);
+        old.update_record(&id, &last_report, &watched, Nanos::ZERO);
         old.store_report(id, last_report, Nanos::ZERO).unwrap();
         commit(&mut old, &mut watched);
         old.sweep(&watched, SILENT_AFTER);
@@ -70,16 +71,16 @@ fn a_new_leader_lists_an_unresponsive_proxy_as_gone_until_another_proxy_replaces
     let (id, report) = report("one", 1);
     let mut old = Proxies::default();
     let mut new = Proxies::default();
-    old.watch(&id, &report, &WatchedProxies::new(), Nanos::ZERO);
+    old.update_record(&id, &report, &WatchedProxies::new(), Nanos::ZERO);
     let Some(Record::WatchProxy(id, record)) = old.take_records().next() else { panic!("no record") };
     let watched = WatchedProxies::from([(id.clone(), record)]);
-    old.watch(&id, &report, &watched, Nanos::ZERO);
+    old.update_record(&id, &report, &watched, Nanos::ZERO);
     assert_eq!(old.take_records().count(), 0, "further reports write nothing");
 
     let elected = Nanos::from_secs(100);
     new.sweep(&watched, elected);
-    assert_eq!(new.select(&watched, elected, |_| true), []);
-    assert_eq!(new.select(&watched, elected + SILENT_AFTER, |_| true)[0].upstreams[0].problem, "GONE");
+    assert_eq!(new.list(&watched, elected, |_| true), []);
+    assert_eq!(new.list(&watched, elected + SILENT_AFTER, |_| true)[0].upstreams[0].problem, "GONE");
     new.sweep(&watched, elected + GONE_LISTED_FOR);
     assert_eq!(new.take_records().count(), 0, "no other proxy serves the resource yet");
     let (successor, report) = self::report("two", 1);
