@@ -39,7 +39,7 @@ pub const PEER_EVENTS_QUEUED_MAX: usize = 4_096;
 pub const OVERLOADED_RETRY_AFTER: Nanos = Nanos::from_millis(50);
 
 /// The maximum number of queued requests for monitoring statistics ([`Figures`]). Further requests fail.
-const READERS_QUEUED_MAX: usize = 8;
+const FIGURES_REQUESTS_MAX: usize = 8;
 
 /// The timeout of a request for monitoring statistics ([`Figures`]). The replica responds at its next tick, which normally comes
 /// far sooner.
@@ -116,9 +116,9 @@ pub struct ReplicaHandle {
     peer_events: mpsc::Sender<PeerEvent>,
     status: watch::Receiver<Status>,
     /// Requests monitoring statistics. Each request is the channel for its response.
-    readers: mpsc::Sender<SyncSender<Figures>>,
+    figures_requests: mpsc::Sender<SyncSender<Figures>>,
     /// Requests a copy of the state for a backup, in the same way.
-    copiers: mpsc::Sender<oneshot::Sender<StateCopy>>,
+    copy_requests: mpsc::Sender<oneshot::Sender<StateCopy>>,
 }
 
 /// Sends calls to the replica, and cancels them.
@@ -151,9 +151,9 @@ pub struct ReplicaInbox {
     /// Where the driver publishes the status.
     pub status: watch::Sender<Status>,
     /// Requests for the [`Figures`] that monitoring shows.
-    pub readers: mpsc::Receiver<SyncSender<Figures>>,
+    pub figures_requests: mpsc::Receiver<SyncSender<Figures>>,
     /// Requests for a copy of the state.
-    pub copiers: mpsc::Receiver<oneshot::Sender<StateCopy>>,
+    pub copy_requests: mpsc::Receiver<oneshot::Sender<StateCopy>>,
 }
 
 /// A new handle, and the inbox from which the driver serves it.
@@ -162,8 +162,8 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
     let (abandoned, abandoned_in) = mpsc::unbounded_channel();
     let (peer_events, peer_events_in) = mpsc::channel(PEER_EVENTS_QUEUED_MAX);
     let (status_out, status) = watch::channel(Status::default());
-    let (readers, readers_in) = mpsc::channel(READERS_QUEUED_MAX);
-    let (copiers, copiers_in) = mpsc::channel(1);
+    let (figures_requests, figures_requests_in) = mpsc::channel(FIGURES_REQUESTS_MAX);
+    let (copy_requests, copy_requests_in) = mpsc::channel(1);
     let sender = Arc::new(CallSender {
         calls,
         next_number: AtomicU64::new(0),
@@ -171,14 +171,14 @@ pub fn replica_handle() -> (ReplicaHandle, ReplicaInbox) {
         token_places: FairSemaphore::new(CALLS_OPEN_MAX),
     });
     (
-        ReplicaHandle { sender, peer_events, status, readers, copiers },
+        ReplicaHandle { sender, peer_events, status, figures_requests, copy_requests },
         ReplicaInbox {
             calls: calls_in,
             abandoned: abandoned_in,
             peer_events: peer_events_in,
             status: status_out,
-            readers: readers_in,
-            copiers: copiers_in,
+            figures_requests: figures_requests_in,
+            copy_requests: copy_requests_in,
         },
     )
 }
@@ -212,7 +212,7 @@ impl ReplicaHandle {
             let reply_sender = match call.token() {
                 None => reply_sender,
                 Some(token) => match places_by_token.get_mut(&token).and_then(Vec::pop) {
-                    Some(place) => reply_sender.with_admission_slot(place),
+                    Some(place) => reply_sender.with_token_place(place),
                     None => {
                         let undelivered = reply_sender.send(Err(OVERLOADED));
                         debug_assert!(undelivered.is_none(), "the replies are held here");
@@ -250,16 +250,16 @@ impl ReplicaHandle {
     /// Returns the usage figures of all resources as this node knows them, whether or not it leads. Blocks until the replica's
     /// next tick, so do not call it from async code. Returns `None` if the replica has stopped, or is busy for seconds.
     pub fn figures(&self) -> Option<Figures> {
-        let (reader, figures) = sync_channel(1);
-        self.readers.try_send(reader).ok()?;
+        let (reply_to, figures) = sync_channel(1);
+        self.figures_requests.try_send(reply_to).ok()?;
         figures.recv_timeout(FIGURES_TIMEOUT).ok()
     }
 
     /// Returns a copy of this node's state, taken at the replica's next tick. Works on any node. Returns `None` if the replica
     /// has stopped.
     pub async fn copy_state(&self) -> Option<StateCopy> {
-        let (copier, copy) = oneshot::channel();
-        self.copiers.send(copier).await.ok()?;
+        let (reply_to, copy) = oneshot::channel();
+        self.copy_requests.send(reply_to).await.ok()?;
         copy.await.ok()
     }
 

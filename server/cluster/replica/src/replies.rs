@@ -47,9 +47,9 @@ pub struct ReplySender {
     // `None` once the reply is sent.
     channel: Option<Arc<ReplyChannel>>,
     index: usize,
-    // The semaphore slot that counts this call towards its token's limit on unanswered calls. It is held until the reply is
+    // The semaphore place that counts this call towards its token's limit on unanswered calls. It is held until the reply is
     // sent.
-    admission_slot: Option<FairPlace>,
+    token_place: Option<FairPlace>,
 }
 
 /// A [`ReplySender`] for each call.
@@ -127,24 +127,23 @@ impl Iterator for ReplySenders {
 
     fn next(&mut self) -> Option<ReplySender> {
         let index = self.indexes.next()?;
-        Some(ReplySender { channel: Some(self.channel.clone()), index, admission_slot: None })
+        Some(ReplySender { channel: Some(self.channel.clone()), index, token_place: None })
     }
 }
 
 impl ReplySender {
-    /// Attaches the semaphore slot that counts this call towards the limit on unanswered calls. The slot is freed when the
+    /// Attaches the semaphore place that counts this call towards the limit on unanswered calls. The place is freed when the
     /// reply is sent.
     #[must_use]
-    pub fn with_admission_slot(self, admission_slot: FairPlace) -> ReplySender {
-        let mut caller = self;
-        caller.admission_slot = Some(admission_slot);
-        caller
+    pub fn with_token_place(mut self, token_place: FairPlace) -> ReplySender {
+        self.token_place = Some(token_place);
+        self
     }
 
     /// Stops counting the call towards the limit on unanswered calls. Used for a call that may wait for a permit, because the
     /// waiting queue has its own limits.
-    pub fn release_admission_slot(&mut self) {
-        self.admission_slot = None;
+    pub fn release_token_place(&mut self) {
+        self.token_place = None;
     }
 
     /// Whether the caller has stopped waiting for the reply.
@@ -175,9 +174,9 @@ impl Replies {
     /// Returns the replies for a batch of `count` calls that was rejected as a whole. Each reply is the error `refusal`.
     pub fn refused(count: usize, refusal: &ReplicaError) -> Replies {
         let notify_on_cancel = std::iter::repeat_n(false, count);
-        let (replies, callers) = replies(Arc::new(NoopHandler), 0, notify_on_cancel);
-        for caller in callers {
-            let undelivered = caller.send(Err(refusal.clone()));
+        let (replies, senders) = replies(Arc::new(NoopHandler), 0, notify_on_cancel);
+        for sender in senders {
+            let undelivered = sender.send(Err(refusal.clone()));
             debug_assert!(undelivered.is_none(), "the replies are held here");
         }
         replies

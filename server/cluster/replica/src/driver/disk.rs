@@ -14,6 +14,12 @@ pub(super) struct DiskMonitor {
     has_logged_failure: bool,
 }
 
+#[derive(Debug, PartialEq, Eq)]
+enum SpaceChange {
+    BecameLow,
+    Recovered,
+}
+
 impl DiskMonitor {
     /// Creates a monitor that reports the disk as low on space when less than `reserve_bytes` is free.
     pub fn new(reserve_bytes: u64) -> DiskMonitor {
@@ -37,23 +43,26 @@ impl DiskMonitor {
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
         let reserve_bytes = self.reserve_bytes;
         let dir = data_dir.display();
-        let new_is_low = self.record_free_space(free_bytes);
-        match new_is_low {
-            Some(true) => {
+        match self.record_free_space(free_bytes) {
+            Some(SpaceChange::BecameLow) => {
                 warn!(%dir, free_bytes, reserve_bytes, "the disk is low on space: if this node leads, it hands over leadership, and refuses writes until another node can lead");
             }
-            Some(false) => info!(%dir, free_bytes, reserve_bytes, "the disk has enough free space again"),
+            Some(SpaceChange::Recovered) => {
+                info!(%dir, free_bytes, reserve_bytes, "the disk has enough free space again")
+            }
             None => {}
         }
         Some(self.is_low)
     }
 
-    /// Records the free space. Returns the new value of `is_low` if it changed.
-    fn record_free_space(&mut self, free_bytes: u64) -> Option<bool> {
+    /// Records the free space. Returns `None` unless it has crossed the reserve since the last check.
+    fn record_free_space(&mut self, free_bytes: u64) -> Option<SpaceChange> {
         let is_low = free_bytes < self.reserve_bytes;
-        let has_changed = is_low != self.is_low;
+        if is_low == self.is_low {
+            return None;
+        }
         self.is_low = is_low;
-        has_changed.then_some(is_low)
+        Some(if is_low { SpaceChange::BecameLow } else { SpaceChange::Recovered })
     }
 }
 
@@ -65,7 +74,10 @@ mod tests {
     fn the_disk_monitor_reports_a_change_only_when_free_space_crosses_the_threshold() {
         let mut disk = DiskMonitor::new(100);
         let changes = [200, 100, 99, 0, 100, 200].map(|free| disk.record_free_space(free));
-        assert_eq!(changes, [None, None, Some(true), None, Some(false), None]);
+        assert_eq!(
+            changes,
+            [None, None, Some(SpaceChange::BecameLow), None, Some(SpaceChange::Recovered), None]
+        );
     }
 
     #[test]

@@ -36,6 +36,8 @@ pub(super) struct Effects {
     pub observer: Box<dyn Observer>,
     /// The replies collected from effects that have not been sent yet.
     pub replies: Delivery,
+    /// Set by [`Effect::Stopped`]. The driver then finishes its current flush, and ends.
+    pub has_replica_stopped: bool,
     id: NodeId,
     peers: Arc<dyn Peers>,
     /// Sends writes to the log writer thread.
@@ -62,6 +64,7 @@ impl Effects {
         Effects {
             observer,
             replies: Delivery::default(),
+            has_replica_stopped: false,
             id,
             peers,
             batches,
@@ -73,8 +76,8 @@ impl Effects {
         }
     }
 
-    /// Performs one action that the replica requested, such as a write or a reply. Returns whether the replica has stopped.
-    pub fn perform(&mut self, effect: Effect<ReplySender>, limiter: &Limiter) -> Result<bool, Fatal> {
+    /// Performs one action that the replica requested, such as a write or a reply.
+    pub fn perform(&mut self, effect: Effect<ReplySender>, limiter: &Limiter) -> Result<(), Fatal> {
         match effect {
             Effect::Send(message) => self.peers.send(message),
             Effect::SendSnapshot { message, index } => {
@@ -94,14 +97,14 @@ impl Effects {
             Effect::Beat { index, digest, disk_is_low } => self.peers.beat(index, digest, disk_is_low),
             Effect::GiveBack(permit) => self.peers.give_back(permit),
             Effect::Members(members) => self.peers.update(self.id, members),
-            Effect::Stopped => return Ok(true),
+            Effect::Stopped => self.has_replica_stopped = true,
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Publishes the replica's status at once if an urgent field has changed, such as the leader, the members or the tokens.
     /// Other changes are published at the next tick.
-    pub fn publish_changes(&self, replica: &Replica<ReplySender>, publisher: &watch::Sender<Status>) {
+    pub fn publish_urgent_changes(&self, replica: &Replica<ReplySender>, publisher: &watch::Sender<Status>) {
         let status = replica.status();
         let published = publisher.borrow();
         let has_urgent_change = published.leader != status.leader

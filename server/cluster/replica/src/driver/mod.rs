@@ -134,8 +134,8 @@ impl Driver {
                 Wakeup::CallsReceived | Wakeup::WaitingQueueDue => {}
             }
             self.handle_pending_events()?;
-            let is_stopped = self.flush().await?;
-            if is_stopped {
+            self.flush().await?;
+            if self.effects.has_replica_stopped {
                 return self.join_log_writer();
             }
         }
@@ -193,7 +193,7 @@ impl Driver {
             if call.wait().is_some() {
                 // Stop counting the call against the limit on open calls: it may wait for an hour, and the waiting queue has its
                 // own bounds.
-                open.caller.release_admission_slot();
+                open.caller.release_token_place();
             }
             if !open.caller.is_closed() {
                 self.replica.handle(Event::Call(call, open), now)?;
@@ -238,21 +238,20 @@ impl Driver {
 
     /// Answers all requests for statistics, and at most one request to copy the state for a backup.
     fn serve_state_requests(&mut self) {
-        while let Ok(reader) = self.inbox.readers.try_recv() {
-            // The send fails if the reader has timed out, which is harmless.
-            let _ = reader.try_send(self.replica.figures(clock::read()));
+        while let Ok(reply_to) = self.inbox.figures_requests.try_recv() {
+            // The send fails if the request has timed out, which is harmless.
+            let _ = reply_to.try_send(self.replica.figures(clock::read()));
         }
-        if let Ok(copier) = self.inbox.copiers.try_recv() {
+        if let Ok(reply_to) = self.inbox.copy_requests.try_recv() {
             // The send fails only if the backup was cancelled.
-            let _ = copier.send(self.replica.copy_state(clock::read()));
+            let _ = reply_to.send(self.replica.copy_state(clock::read()));
         }
     }
 
-    /// Proposes the queued commands, sends Raft's messages, and applies the committed log entries. Returns whether the replica
-    /// has stopped.
-    async fn flush(&mut self) -> Result<bool, Fatal> {
+    /// Proposes the queued commands, sends Raft's messages, and applies the committed log entries.
+    async fn flush(&mut self) -> Result<(), Fatal> {
         let effects = self.replica.flush(clock::read())?;
-        let mut is_stopped = self.perform(effects)?;
+        self.perform(effects)?;
         // Yield explicitly: this thread's timers and sockets run only while this task yields, and under load its queues may never
         // be empty.
         tokio::task::yield_now().await;
@@ -262,20 +261,18 @@ impl Driver {
             tokio::task::yield_now().await;
         }
         let effects = self.replica.apply_all(now)?;
-        is_stopped |= self.perform(effects)?;
-        Ok(is_stopped)
+        self.perform(effects)
     }
 
-    /// Performs the effects and sends their replies. Returns whether the replica has stopped.
-    fn perform(&mut self, effects: Vec<Effect<ReplySender>>) -> Result<bool, Fatal> {
-        let mut is_stopped = false;
+    /// Performs the effects and sends their replies.
+    fn perform(&mut self, effects: Vec<Effect<ReplySender>>) -> Result<(), Fatal> {
         for effect in effects {
-            is_stopped |= self.effects.perform(effect, self.replica.machine().limiter())?;
+            self.effects.perform(effect, self.replica.machine().limiter())?;
         }
         // Publish the status before the replies, so that a client with a reply never sees a stale leader or stale tokens.
-        self.effects.publish_changes(&self.replica, &self.inbox.status);
+        self.effects.publish_urgent_changes(&self.replica, &self.inbox.status);
         self.effects.replies.send();
-        Ok(is_stopped)
+        Ok(())
     }
 
     /// Waits for the log writer thread to finish. Afterwards all log writes are on disk, and the data directory is unlocked.
