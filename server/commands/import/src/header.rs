@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io::Read};
 use csv::StringRecord;
 
 use crate::{
-    COLUMNS_MAX, Encoding, Result,
+    COLUMNS_MAX, Encoding, Result, TEMP_FILE_ERROR,
     table::{Records, check_quotes, count_filled_cells},
     temp_file_error,
     text::Text,
@@ -74,7 +74,7 @@ impl Layout {
             Some(separator) => separator,
             None => guess_separator(text, sep_line_bytes, hints)?,
         };
-        let mut rows = sample(Records::new(text, separator, sep_line_bytes)?, hints);
+        let mut rows = sample(Records::new(text, separator, sep_line_bytes)?, hints)?;
         if rows.is_empty() {
             // Report the error that has ended the sample, if any.
             for record in Records::new(text, separator, sep_line_bytes)? {
@@ -97,7 +97,7 @@ impl Layout {
         }
 
         check_quotes(text, separator, sep_line_bytes, header_row)?;
-        let cells_max = cells_max(Records::new(text, separator, sep_line_bytes)?, header_row, &header);
+        let cells_max = cells_max(Records::new(text, separator, sep_line_bytes)?, header_row, &header)?;
         Ok(Layout { separator, sep_line_bytes, header_row, header, has_title: title_rows > 0, cells_max })
     }
 
@@ -108,22 +108,21 @@ impl Layout {
 
 /// The maximum number of cells that a row may have, which is normally the header's width. If there are several data rows and
 /// all are wider than the header, the file pads its rows, and the shortest row sets the maximum.
-fn cells_max(records: Records<'_>, header_row: u64, header: &StringRecord) -> usize {
+fn cells_max(mut records: Records<'_>, header_row: u64, header: &StringRecord) -> Result<usize> {
     let mut shortest = usize::MAX;
     let mut rows = 0;
 
-    // An invalid row is reported when the rows are read.
-    for (number, record) in records.map_while(Result::ok) {
+    while let Some((number, record)) = next_valid_record(&mut records)? {
         if number <= header_row || count_filled_cells(&record) == 0 {
             continue;
         }
         if record.len() <= header.len() {
-            return header.len();
+            return Ok(header.len());
         }
         shortest = shortest.min(record.len());
         rows += 1;
     }
-    if rows > 1 { shortest } else { header.len() }
+    Ok(if rows > 1 { shortest } else { header.len() })
 }
 
 /// The separator that a first line such as `sep=;` names, and the length of that line.
@@ -142,19 +141,33 @@ fn read_sep_line(text: &Text) -> Result<(Option<u8>, usize)> {
     Ok((None, 0))
 }
 
-/// The first rows with values. An invalid row ends the sample, because the separator may be wrong. With the right separator, that
-/// error is reported when the rows are read.
-fn sample(records: Records<'_>, hints: &ParseHints) -> Vec<SampleRow> {
+/// The first rows with values, up to the first invalid row.
+fn sample(mut records: Records<'_>, hints: &ParseHints) -> Result<Vec<SampleRow>> {
     let first = hints.header_row.unwrap_or(0);
-    let rows = records.map_while(Result::ok).map(|(number, cells)| SampleRow { number, cells });
-    rows.filter(|row| row.number >= first && count_filled_cells(&row.cells) > 0).take(SAMPLE_ROWS).collect()
+    let mut rows = Vec::new();
+    while rows.len() < SAMPLE_ROWS {
+        let Some((number, cells)) = next_valid_record(&mut records)? else { break };
+        if number >= first && count_filled_cells(&cells) > 0 {
+            rows.push(SampleRow { number, cells });
+        }
+    }
+    Ok(rows)
+}
+
+/// Returns `None` at the end of the file or at an invalid row. Fails only if the file cannot be read.
+fn next_valid_record(records: &mut Records<'_>) -> Result<Option<(u64, StringRecord)>> {
+    match records.next().transpose() {
+        // The separator may be wrong. If it is right, the invalid row is reported when the rows are read.
+        Err(problem) if !problem.starts_with(TEMP_FILE_ERROR) => Ok(None),
+        record => record,
+    }
 }
 
 fn guess_separator(text: &Text, sep_line_bytes: usize, hints: &ParseHints) -> Result<u8> {
     let mut best = b',';
     let mut best_fit = NO_FIT;
     for separator in SEPARATORS {
-        let fit = score_separator(&sample(Records::new(text, separator, sep_line_bytes)?, hints));
+        let fit = score_separator(&sample(Records::new(text, separator, sep_line_bytes)?, hints)?);
         if fit > best_fit {
             best = separator;
             best_fit = fit;
@@ -275,4 +288,20 @@ fn is_email(cell: &str) -> bool {
     let cell = cell.trim();
     let Some((user, host)) = cell.split_once('@') else { return false };
     !user.is_empty() && host.contains('.') && !cell.contains(' ')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_error_is_not_mistaken_for_the_end_of_the_file() {
+        let hints = ParseHints::default();
+        let mut text = Text::read("a;b\n1;2\n".as_bytes(), None).unwrap();
+        let layout = Layout::find(&text, &hints).unwrap();
+
+        text.make_unreadable();
+        assert!(sample(layout.records(&text).unwrap(), &hints).is_err());
+        assert!(cells_max(layout.records(&text).unwrap(), layout.header_row, &layout.header).is_err());
+    }
 }
