@@ -150,7 +150,11 @@ fn read_secret(file: &Path) -> io::Result<Vec<u8>> {
         eprintln!("Paste the secret, and end it with Enter and Ctrl-D.");
     }
     let mut bytes = Vec::new();
-    source.take(SECRET_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+    source.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > SECRET_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {} MiB", SECRET_BYTES_MAX >> 20)));
+    }
+    Ok(bytes)
 }
 
 fn removal_text(name: &str, removed: &Removed) -> String {
@@ -180,6 +184,16 @@ fn list_text(tenants: &[Tenant]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_oversized_secret_is_refused_instead_of_truncated() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(SECRET_BYTES_MAX).unwrap();
+        assert_eq!(read_secret(file.path()).unwrap().len() as u64, SECRET_BYTES_MAX);
+
+        file.as_file().set_len(SECRET_BYTES_MAX + 1).unwrap();
+        assert!(read_secret(file.path()).is_err_and(|error| error.to_string() == "it has more than 1 MiB"));
+    }
 
     #[test]
     fn the_error_for_an_invalid_tenant_field_does_not_reveal_a_secret_in_the_argument() {
