@@ -19,6 +19,16 @@ name = "plan/slots"
 name = "concurrent"
 kind = "concurrency"
 slots = 5
+
+[[resource]]
+name = "plan/llm"
+[[resource.limit]]
+name = "daily"
+kind = "sliding_window"
+amount = 1000
+period = "24h"
+dimension = "tokens"
+operations = ["chat"]
 "#;
 
 #[test]
@@ -71,4 +81,19 @@ fn an_impossible_plan_gives_a_reason_and_an_exit_code() {
     plan_step("plan/rate,speed=2").assert_fails_with(exit::INVALID_INPUT, "use calls, batch");
     cluster.run_cli(&["resource", "pause", "plan/rate"]).assert_succeeds();
     plan_step("plan/rate").assert_fails_with(exit::DENIED, "is paused until somebody resumes it");
+}
+
+/// Plans one step successfully, and returns standard error.
+fn notes_for_step(cluster: &Cluster, step: &str) -> String {
+    cluster.run_cli(&["plan", "--records", "7", "--step", step]).assert_succeeds().stderr
+}
+
+#[test]
+fn a_plan_notes_a_missing_amount() {
+    let cluster = Cluster::start();
+    cluster.define_resources(RESOURCES);
+    assert!(notes_for_step(&cluster, "plan/llm:chat").contains("add amount=tokens=NUMBER"));
+    for step in ["plan/llm:chat,amount=tokens=5", "plan/llm:models", "plan/rate"] {
+        assert!(!notes_for_step(&cluster, step).contains("note:"), "{step}");
+    }
 }

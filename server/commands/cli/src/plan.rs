@@ -1,5 +1,6 @@
 //! `tollgate plan`: estimates how long some work would take.
 
+mod notes;
 mod step;
 
 use std::process::ExitCode;
@@ -52,6 +53,7 @@ pub async fn run(client: &Client, output: Output, args: Args) -> Result<ExitCode
     let request = EstimateWorkRequest { records, steps: work_steps, consumer, priority, subjects };
     let plan = client.estimate(request.clone()).await?;
     output.print(|| text(records, &steps, &plan), || json::plan(&request, &plan))?;
+    notes::print(client, &steps).await;
     Ok(if plan.possible { ExitCode::SUCCESS } else { Code::Denied.into() })
 }
 
