@@ -97,3 +97,11 @@ fn a_plan_notes_a_missing_amount() {
         assert!(!notes_for_step(&cluster, step).contains("note:"), "{step}");
     }
 }
+
+#[test]
+fn a_plan_notes_a_misspelt_operation() {
+    let cluster = Cluster::start();
+    cluster.define_resources(RESOURCES);
+    assert!(notes_for_step(&cluster, "plan/llm:caht").contains("did you mean `chat`?"));
+    assert!(!notes_for_step(&cluster, "plan/rate:anything").contains("note:"));
+}
