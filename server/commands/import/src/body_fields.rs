@@ -20,10 +20,10 @@ pub fn field_names(
         fields[column] = None;
     }
     for (column, name) in &options.renamed {
-        fields[sheet.column(column)?] = Some(name.clone());
+        fields[sheet.require_column(column)?] = Some(name.clone());
     }
     for column in &options.skipped {
-        fields[sheet.column(column)?] = None;
+        fields[sheet.require_column(column)?] = None;
     }
 
     let mut names: Vec<_> = fields.iter().flatten().collect();

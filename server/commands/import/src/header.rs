@@ -9,7 +9,7 @@ use csv::StringRecord;
 
 use crate::{
     COLUMNS_MAX, Encoding, Result, TEMP_FILE_ERROR,
-    table::{Records, check_quotes, count_filled_cells},
+    table::{Dialect, Records, check_quotes, count_filled_cells},
     temp_file_error,
     text::Text,
 };
@@ -38,9 +38,7 @@ const HEADER_SEARCH_ROWS: usize = 10;
 
 /// How a table is written.
 pub struct Layout {
-    pub separator: u8,
-    /// The length in bytes of a first line such as `sep=;`, which tells Excel the separator. 0 without such a line.
-    pub sep_line_bytes: usize,
+    pub dialect: Dialect,
     /// The number of the row with the names of the columns.
     pub header_row: u64,
     pub header: StringRecord,
@@ -69,15 +67,11 @@ const NO_FIT: Fit = Fit { rows: 0, width: 0 };
 
 impl Layout {
     pub fn find(text: &Text, hints: &ParseHints) -> Result<Layout> {
-        let (stated_separator, sep_line_bytes) = read_sep_line(text)?;
-        let separator = match hints.separator.or(stated_separator) {
-            Some(separator) => separator,
-            None => guess_separator(text, sep_line_bytes, hints)?,
-        };
-        let mut rows = sample(Records::new(text, separator, sep_line_bytes)?, hints)?;
+        let dialect = find_dialect(text, hints)?;
+        let mut rows = sample(Records::new(text, dialect)?, hints)?;
         if rows.is_empty() {
             // Report the error that has ended the sample, if any.
-            for record in Records::new(text, separator, sep_line_bytes)? {
+            for record in Records::new(text, dialect)? {
                 record?;
             }
             return Err("the file has no rows".to_owned());
@@ -96,13 +90,13 @@ impl Layout {
             ));
         }
 
-        check_quotes(text, separator, sep_line_bytes, header_row)?;
-        let cells_max = cells_max(Records::new(text, separator, sep_line_bytes)?, header_row, &header)?;
-        Ok(Layout { separator, sep_line_bytes, header_row, header, has_title: title_rows > 0, cells_max })
+        check_quotes(text, dialect, header_row)?;
+        let cells_max = cells_max(Records::new(text, dialect)?, header_row, &header)?;
+        Ok(Layout { dialect, header_row, header, has_title: title_rows > 0, cells_max })
     }
 
     pub fn records<'t>(&self, text: &'t Text) -> Result<Records<'t>> {
-        Records::new(text, self.separator, self.sep_line_bytes)
+        Records::new(text, self.dialect)
     }
 }
 
@@ -125,20 +119,30 @@ fn cells_max(mut records: Records<'_>, header_row: u64, header: &StringRecord) -
     Ok(if rows > 1 { shortest } else { header.len() })
 }
 
-/// The separator that a first line such as `sep=;` names, and the length of that line.
-fn read_sep_line(text: &Text) -> Result<(Option<u8>, usize)> {
+/// Takes the separator from the user, or else from a `sep=` line, or else guesses it.
+fn find_dialect(text: &Text, hints: &ParseHints) -> Result<Dialect> {
+    match (hints.separator, read_sep_line(text)?) {
+        (Some(separator), Some(stated)) => Ok(Dialect { separator, ..stated }),
+        (Some(separator), None) => Ok(Dialect { separator, sep_line_bytes: 0 }),
+        (None, Some(stated)) => Ok(stated),
+        (None, None) => Ok(Dialect { separator: guess_separator(text, hints)?, sep_line_bytes: 0 }),
+    }
+}
+
+/// The dialect that a first line such as `sep=;` states.
+fn read_sep_line(text: &Text) -> Result<Option<Dialect>> {
     let mut start = Vec::new();
     text.reader().take(256).read_to_end(&mut start).map_err(temp_file_error)?;
-    let Some(line) = start.split_inclusive(|byte| *byte == b'\n').next() else { return Ok((None, 0)) };
+    let Some(line) = start.split_inclusive(|byte| *byte == b'\n').next() else { return Ok(None) };
     let unquoted = line.strip_prefix(b"\"").unwrap_or(line).to_ascii_lowercase();
     if let Some([separator, rest @ ..]) = unquoted.strip_prefix(b"sep=")
         && separator.is_ascii()
         && rest.ends_with(b"\n")
         && !rest.iter().any(u8::is_ascii_alphanumeric)
     {
-        return Ok((Some(*separator), line.len()));
+        return Ok(Some(Dialect { separator: *separator, sep_line_bytes: line.len() }));
     }
-    Ok((None, 0))
+    Ok(None)
 }
 
 /// The first rows with values, up to the first invalid row.
@@ -163,11 +167,12 @@ fn next_valid_record(records: &mut Records<'_>) -> Result<Option<(u64, StringRec
     }
 }
 
-fn guess_separator(text: &Text, sep_line_bytes: usize, hints: &ParseHints) -> Result<u8> {
+fn guess_separator(text: &Text, hints: &ParseHints) -> Result<u8> {
     let mut best = b',';
     let mut best_fit = NO_FIT;
     for separator in SEPARATORS {
-        let fit = score_separator(&sample(Records::new(text, separator, sep_line_bytes)?, hints)?);
+        let dialect = Dialect { separator, sep_line_bytes: 0 };
+        let fit = score_separator(&sample(Records::new(text, dialect)?, hints)?);
         if fit > best_fit {
             best = separator;
             best_fit = fit;

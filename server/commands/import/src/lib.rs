@@ -32,6 +32,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod text;
+mod url;
 
 pub use self::{
     archive::{Archive, ArchivedRow},

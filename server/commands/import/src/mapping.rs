@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::value::RawValue;
 
 use crate::{
@@ -14,47 +13,39 @@ use crate::{
     request::{Order, hash},
     row::Cell,
     template::{Document, Template, field, quoted, unquoted},
+    url::{Query, fill_path},
 };
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-
-/// The characters that are encoded in a cell, and in the user's own part of a URL.
-const ENCODED_IN_CELL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-const ENCODED_IN_LITERAL: &AsciiSet = &CONTROLS
-    .add(b' ')
-    .add(b'"')
-    .add(b'#')
-    .add(b'<')
-    .add(b'>')
-    .add(b'`')
-    .add(b'{')
-    .add(b'}')
-    .add(b'|')
-    .add(b'^');
 
 /// The options, applied to one sheet.
 pub struct Mapping<'s> {
     sheet: &'s Sheet,
     method: Template,
     path: Template,
-    query: Vec<Parameter>,
+    query: Query,
     body: Option<Document>,
     /// The name of each column's field. `None` if it has none.
     fields: Vec<Option<String>>,
     /// Where the fields are nested in the body. `0` stands for a list, so `["data", "0"]` gives `{"data": [{…}]}`.
     fields_at: Vec<String>,
     /// The JSON types of the columns that are not text.
-    kinds: BTreeMap<usize, ColumnType>,
+    column_types: BTreeMap<usize, ColumnType>,
     /// The column of `--key`, whose value identifies a row.
     key_column: Option<usize>,
     /// A row is not sent if it has a value in this column.
     skip_filled: Option<usize>,
-    /// The column that names the record to which a row writes.
-    record_column: Option<usize>,
-    /// Whether that column is `id`, and not `email`.
-    record_column_is_id: bool,
+    record_column: Option<RecordColumn>,
     clearing: Clearing,
     options: Options,
+}
+
+/// The column that names the record to which a row writes.
+#[derive(Clone, Copy)]
+enum RecordColumn {
+    Id(usize),
+    /// Less reliable than an id, because the row may give the record a new address.
+    Email(usize),
 }
 
 /// The value that is sent for an empty cell, if the user wants empty cells to clear their fields.
@@ -66,53 +57,29 @@ enum Clearing {
     ByColumnType,
 }
 
-/// A parameter of the query.
-struct Parameter {
-    name: Template,
-    value: Option<Template>,
-}
-
-impl Parameter {
-    fn parse_all(query: &str, sheet: &Sheet) -> Result<Vec<Parameter>> {
-        let mut parameters = Vec::new();
-        for text in query.split('&').filter(|text| !text.is_empty()) {
-            parameters.push(match text.split_once('=') {
-                Some((name, value)) => Parameter {
-                    name: Template::parse(name, sheet)?,
-                    value: Some(Template::parse(value, sheet)?),
-                },
-                None => Parameter { name: Template::parse(text, sheet)?, value: None },
-            });
-        }
-        Ok(parameters)
-    }
-
-    fn columns(&self) -> impl Iterator<Item = usize> {
-        self.name.columns().chain(self.value.iter().flat_map(Template::columns))
-    }
-}
-
 impl<'s> Mapping<'s> {
     /// Finds the columns that the options name.
     pub fn new(sheet: &'s Sheet, options: Options) -> Result<Mapping<'s>> {
         let (path, query) = options.target.split_once('?').unwrap_or((&options.target, ""));
-        let query = Parameter::parse_all(query, sheet)?;
+        let query = Query::parse(query, sheet)?;
         let method = Template::parse(&options.method, sheet)?;
         let path = Template::parse(&format!("/{}", path.trim().trim_start_matches('/')), sheet)?;
-        let in_method_or_url =
-            query.iter().flat_map(Parameter::columns).chain(method.columns()).chain(path.columns());
+        let in_method_or_url = query.columns().chain(method.columns()).chain(path.columns());
         let fields = field_names(sheet, &options, in_method_or_url)?;
 
         // Unless the path says otherwise, rows with the same value in this column concern the same record.
-        let id_column = find_field("id", &fields, sheet, &options);
-        let record_column = id_column.or_else(|| find_field("email", &fields, sheet, &options));
+        let record_column = match find_field("id", &fields, sheet, &options) {
+            Some(column) => Some(RecordColumn::Id(column)),
+            None => find_field("email", &fields, sheet, &options).map(RecordColumn::Email),
+        };
 
-        let mut kinds = BTreeMap::new();
-        for (name, kind) in &options.kinds {
-            kinds.insert(sheet.column(name)?, *kind);
+        let mut column_types = BTreeMap::new();
+        for (name, column_type) in &options.column_types {
+            column_types.insert(sheet.require_column(name)?, *column_type);
         }
-        let key_column = options.key.as_deref().map(|name| sheet.column(name)).transpose()?;
-        let skip_filled = options.skip_filled.as_deref().map(|name| sheet.column(name)).transpose()?;
+        let key_column = options.key.as_deref().map(|name| sheet.require_column(name)).transpose()?;
+        let skip_filled =
+            options.skip_filled.as_deref().map(|name| sheet.require_column(name)).transpose()?;
         let body = match &options.body {
             Some(json) => Some(Document::parse(json, sheet).map_err(|problem| format!("--body: {problem}"))?),
             None => None,
@@ -125,11 +92,10 @@ impl<'s> Mapping<'s> {
             body,
             fields,
             fields_at: Vec::new(),
-            kinds,
+            column_types,
             key_column,
             skip_filled,
             record_column,
-            record_column_is_id: id_column.is_some(),
             clearing: Clearing::ByColumnType,
             options,
         })
@@ -139,7 +105,7 @@ impl<'s> Mapping<'s> {
     pub fn put_fields_at(&mut self, pointer: &str) {
         let names: Vec<_> = pointer.split('/').skip(1).map(str::to_owned).collect();
         let is_already_nested = self.fields.iter().enumerate().any(|(column, field)| {
-            let is_json = self.sheet.is_json() || self.kinds.get(&column) == Some(&ColumnType::Json);
+            let is_json = self.sheet.is_json() || self.column_types.get(&column) == Some(&ColumnType::Json);
             is_json && field.as_ref() == names.first()
         });
         if !self.options.is_form && !is_already_nested {
@@ -229,17 +195,17 @@ impl<'s> Mapping<'s> {
 
     fn build(&self, row: &Row) -> Result<Option<Request>> {
         let method = self.request_method(row)?;
-        let path = self.path.fill(encode_literal, |column| self.segment(row, column))?;
-        let query = self.request_query(row)?;
+        let path = fill_path(&self.path, self.sheet, row)?;
+        let query = self.query.fill(row, &self.options)?;
         let Some(body) = self.request_body(row, method)? else { return Ok(None) };
 
         let key_cell = match self.key_column {
-            Some(column) => Some(normalize_key_cell(self.required_text(row, column)?)),
+            Some(column) => Some(normalize_key_cell(self.sheet.required_text(row, column)?)),
             None => None,
         };
 
         let record = self.record_name(row);
-        let has_id = self.record_column_is_id && record.is_some();
+        let has_id = matches!(self.record_column, Some(RecordColumn::Id(_))) && record.is_some();
         let order = self.order(row, method, record, &path, &query);
         let identified_by = if key_cell.is_some() {
             IdentifiedBy::Key
@@ -264,13 +230,14 @@ impl<'s> Mapping<'s> {
 
     /// Whether the row has a value in any column of the path or the query.
     fn url_has_cell(&self, row: &Row) -> bool {
-        let mut url_columns = self.path.columns().chain(self.query.iter().flat_map(Parameter::columns));
+        let mut url_columns = self.path.columns().chain(self.query.columns());
         url_columns.any(|column| row.cell(column).is_some())
     }
 
     /// The id or email by which the row names its record.
     fn record_name(&self, row: &Row) -> Option<String> {
-        let name = row.text(self.record_column?).trim().to_lowercase();
+        let (RecordColumn::Id(column) | RecordColumn::Email(column)) = self.record_column?;
+        let name = row.text(column).trim().to_lowercase();
         if name.is_empty() { None } else { Some(name) }
     }
 
@@ -307,55 +274,6 @@ impl<'s> Mapping<'s> {
         }
     }
 
-    fn required_text<'r>(&self, row: &'r Row, column: usize) -> Result<&'r str> {
-        let text = row.text(column).trim();
-        if text.is_empty() {
-            return Err(format!("`{}` is empty", self.sheet.columns[column]));
-        }
-        Ok(text)
-    }
-
-    /// A cell as a segment of the path.
-    fn segment(&self, row: &Row, column: usize) -> Result<String> {
-        let text = self.required_text(row, column)?;
-        // The proxy would read `tollgate-NAME=VALUE` as a setting, and a vendor may resolve `..` to another path.
-        let is_setting = text.to_ascii_lowercase().starts_with("tollgate-") && text.contains('=');
-        if is_setting || text.split(['/', '\\']).any(|part| matches!(part, "." | "..")) {
-            return Err(format!(
-                "`{}` has `{text}`, which cannot be a part of a path",
-                self.sheet.columns[column]
-            ));
-        }
-        // A spreadsheet turns a long id into a number such as `1.23E+15`.
-        if text.contains("E+") && text.replace(',', ".").parse::<f64>().is_ok() {
-            return Err(format!(
-                "`{}` has `{text}`, so a spreadsheet has rounded it; format the column as text",
-                self.sheet.columns[column]
-            ));
-        }
-        Ok(utf8_percent_encode(text, ENCODED_IN_CELL).to_string())
-    }
-
-    /// The query with its `?`. It leaves out a parameter whose cell is empty.
-    fn request_query(&self, row: &Row) -> Result<String> {
-        let encode_cell =
-            |column| Ok(utf8_percent_encode(row.text(column).trim(), ENCODED_IN_CELL).to_string());
-        let mut query = String::new();
-        for Parameter { name, value } in &self.query {
-            let has_empty_cell = value.as_ref().is_some_and(|value| has_only_empty_cells(value, row));
-            if has_empty_cell && !self.options.clears_empty {
-                continue;
-            }
-            query.push(if query.is_empty() { '?' } else { '&' });
-            query += &name.fill(encode_literal, encode_cell)?;
-            if let Some(value) = value {
-                query.push('=');
-                query += &value.fill(encode_literal, encode_cell)?;
-            }
-        }
-        Ok(query)
-    }
-
     /// The row's fields, sorted by name so that the order of the columns makes no difference.
     fn fields_json(&self, row: &Row) -> Result<Option<String>> {
         let mut fields = BTreeMap::new();
@@ -382,8 +300,8 @@ impl<'s> Mapping<'s> {
     fn template_json(&self, row: &Row, template: &Template) -> Result<Option<String>> {
         match template.only_column() {
             Some(column) => self.cell_json(column, row.cell(column)),
-            None if has_only_empty_cells(template, row) && !self.options.clears_empty => Ok(None),
-            None if has_only_empty_cells(template, row) && self.clearing == Clearing::Null => {
+            None if template.has_only_empty_cells(row) && !self.options.clears_empty => Ok(None),
+            None if template.has_only_empty_cells(row) && self.clearing == Clearing::Null => {
                 Ok(Some("null".to_owned()))
             }
             None => {
@@ -404,7 +322,7 @@ impl<'s> Mapping<'s> {
 
     /// A cell as JSON. `None` if it is left out.
     fn cell_json(&self, column: usize, cell: Option<&Cell>) -> Result<Option<String>> {
-        let kind = self.kinds.get(&column);
+        let column_type = self.column_types.get(&column);
         let text = match cell {
             Some(Cell::Json(json)) if json.get() != "null" => {
                 return Ok(Some(json.get().to_owned()));
@@ -412,13 +330,16 @@ impl<'s> Mapping<'s> {
             Some(cell) if !cell.is_empty() => cell.text(),
             // From here on, the cell is missing, empty or a JSON `null`.
             _ if self.options.clears_empty => {
-                let has_type = kind.is_some() || matches!(cell, Some(Cell::Json(_)));
+                let has_type = column_type.is_some() || matches!(cell, Some(Cell::Json(_)));
                 return Ok(Some(self.clearing_json(has_type)));
             }
             _ => return Ok(None),
         };
-        let Some(kind) = kind else { return Ok(Some(quoted(text))) };
-        kind.parse(text).map(Some).map_err(|problem| format!("`{}` {problem}", self.sheet.columns[column]))
+        let Some(column_type) = column_type else { return Ok(Some(quoted(text))) };
+        column_type
+            .parse(text)
+            .map(Some)
+            .map_err(|problem| format!("`{}` {problem}", self.sheet.columns[column]))
     }
 }
 
@@ -432,15 +353,6 @@ fn normalize_key_cell(key: &str) -> String {
     } else {
         key.to_owned()
     }
-}
-
-/// Whether a template has columns, and all their cells are empty.
-fn has_only_empty_cells(template: &Template, row: &Row) -> bool {
-    template.columns().next().is_some() && template.columns().all(|column| row.cell(column).is_none())
-}
-
-fn encode_literal(text: &str) -> String {
-    utf8_percent_encode(text, ENCODED_IN_LITERAL).to_string()
 }
 
 fn json_to_form(json: &str) -> Result<String> {

@@ -21,7 +21,7 @@ pub struct Options {
     /// The columns that become no field.
     pub skipped: Vec<String>,
     /// The columns that are not text.
-    pub kinds: Vec<(String, ColumnType)>,
+    pub column_types: Vec<(String, ColumnType)>,
     /// Whether an empty cell is sent, which clears its field.
     pub clears_empty: bool,
     /// Whether the body is a form instead of JSON.

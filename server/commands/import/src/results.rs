@@ -215,15 +215,15 @@ impl<'s, W: Write> Results<'s, W> {
     fn write_header(&mut self, layout: &Layout) -> io::Result<()> {
         let sheet = self.sheet;
         self.write("\u{feff}")?;
-        if layout.sep_line_bytes > 0 {
-            self.write(&format!("sep={}\r\n", char::from(layout.separator)))?;
+        if layout.dialect.sep_line_bytes > 0 {
+            self.write(&format!("sep={}\r\n", char::from(layout.dialect.separator)))?;
         }
         for record in layout.records(&sheet.text).map_err(io::Error::other)? {
             let (number, title) = record.map_err(io::Error::other)?;
             if number >= layout.header_row {
                 break;
             }
-            self.write_cells(number, title.iter().map(|cell| sheet.original(cell)))?;
+            self.write_cells(number, title.iter().map(|cell| sheet.unescape_cell(cell)))?;
         }
 
         let mut names = Vec::new();
@@ -238,7 +238,8 @@ impl<'s, W: Write> Results<'s, W> {
 
     /// Writes a row of a table, after the empty rows before it.
     fn write_cells<'c>(&mut self, number: u64, cells: impl Iterator<Item = &'c str>) -> io::Result<()> {
-        let separator = char::from(self.sheet.layout.as_ref().map_or(b',', |layout| layout.separator));
+        let separator =
+            char::from(self.sheet.layout.as_ref().map_or(b',', |layout| layout.dialect.separator));
         let mut line = String::new();
         for (index, cell) in cells.enumerate() {
             if index > 0 {
@@ -301,7 +302,7 @@ fn added_columns(sheet: &Sheet, fields: &[Field]) -> Vec<ResultColumn> {
 fn needs_utf16(sheet: &Sheet) -> bool {
     let Some(layout) = &sheet.layout else { return false };
     let was_utf16 = [UTF_16LE, UTF_16BE].contains(&sheet.text.encoding);
-    was_utf16 || (layout.sep_line_bytes > 0 && !sheet.text.is_ascii)
+    was_utf16 || (layout.dialect.sep_line_bytes > 0 && !sheet.text.is_ascii)
 }
 
 #[cfg(test)]

@@ -140,13 +140,22 @@ impl Sheet {
     }
 
     /// Like [`find`](Sheet::find), with an error that lists the columns. It also finds a column without a name, as `#1`.
-    pub(crate) fn column(&self, name: &str) -> Result<usize> {
+    pub(crate) fn require_column(&self, name: &str) -> Result<usize> {
         if let Some(column) = self.find(name).or_else(|| self.find_unnamed(name)) {
             return Ok(column);
         }
         let named = self.columns.iter().filter(|column| !column.is_empty());
         let names: Vec<_> = named.take(30).map(|column| format!("`{column}`")).collect();
         Err(format!("the file has no column `{name}`; it has {}", names.join(", ")))
+    }
+
+    /// A cell's trimmed text. Fails if it is empty.
+    pub(crate) fn required_text<'r>(&self, row: &'r Row, column: usize) -> Result<&'r str> {
+        let text = row.text(column).trim();
+        if text.is_empty() {
+            return Err(format!("`{}` is empty", self.columns[column]));
+        }
+        Ok(text)
     }
 
     /// Whether this is one of the `tollgate_*` columns that an earlier import has added to its results.
@@ -157,7 +166,7 @@ impl Sheet {
     }
 
     /// A cell's text without stray spaces, and without the apostrophe that an earlier import has put before a possible formula.
-    pub(crate) fn original<'c>(&self, cell: &'c str) -> &'c str {
+    pub(crate) fn unescape_cell<'c>(&self, cell: &'c str) -> &'c str {
         let cell = if self.has_spaces_after_separators { cell.trim() } else { cell };
         // A file without `tollgate_*` columns may still be results, from which the user has deleted them. So even there, turn
         // `'+49…` back into the phone number `+49…`. Other apostrophes may be data, and stay.
@@ -268,7 +277,7 @@ impl Sheet {
         if columns > 1 && texts.take(columns).eq(&self.columns) {
             return Err(format!("row {number} repeats the header; remove it"));
         }
-        let values = record.iter().take(columns).map(|cell| Cell::Text(self.original(cell).to_owned()));
+        let values = record.iter().take(columns).map(|cell| Cell::Text(self.unescape_cell(cell).to_owned()));
         Ok(Row { number, cells: values.enumerate().collect() })
     }
 
@@ -365,7 +374,7 @@ mod tests {
             for name in [format!("#{position}"), position.to_string(), String::new()] {
                 let hints = ParseHints { skipped: vec![name.clone()], ..ParseHints::default() };
                 let sheet = Sheet::read(file.as_bytes(), &hints).unwrap();
-                assert_eq!(sheet.column(&name), Ok(position - 1));
+                assert_eq!(sheet.require_column(&name), Ok(position - 1));
                 assert_eq!(rows(&sheet).unwrap(), ["0|x", "1|y"]);
             }
         }

@@ -13,6 +13,14 @@ use crate::{
 /// NUL itself.
 const END_MARKER: &str = "\0\n";
 
+/// How to split a text into records.
+#[derive(Clone, Copy)]
+pub struct Dialect {
+    pub separator: u8,
+    /// The length in bytes of a first line such as `sep=;`, which tells Excel the separator. 0 without such a line.
+    pub sep_line_bytes: usize,
+}
+
 pub struct Records<'t> {
     /// Reads the text and then `END_MARKER`. The `Take` bounds the size of a row: `read` resets its limit for each one.
     reader: csv::Reader<Take<Chain<Reader<'t>, &'static [u8]>>>,
@@ -20,13 +28,13 @@ pub struct Records<'t> {
 }
 
 impl<'t> Records<'t> {
-    /// `sep_line_bytes` is the length of a `sep=` line, which spreadsheets do not show.
-    pub fn new(text: &'t Text, separator: u8, sep_line_bytes: usize) -> Result<Records<'t>> {
+    /// Starts after any `sep=` line, which spreadsheets do not show.
+    pub fn new(text: &'t Text, dialect: Dialect) -> Result<Records<'t>> {
         let mut text = text.reader();
-        text.read_exact(&mut vec![0; sep_line_bytes]).map_err(temp_file_error)?;
+        text.read_exact(&mut vec![0; dialect.sep_line_bytes]).map_err(temp_file_error)?;
         let mut builder = csv::ReaderBuilder::new();
         builder
-            .delimiter(separator)
+            .delimiter(dialect.separator)
             .has_headers(false)
             .flexible(true)
             .terminator(csv::Terminator::Any(b'\n'));
@@ -81,7 +89,7 @@ pub fn count_filled_cells(record: &StringRecord) -> usize {
 
 /// Refuses text after a closing quote, from row `first_row` on, as in `"Bob" Smith`. The CSV reader would silently drop the
 /// quotes, or join the rows between two stray ones.
-pub fn check_quotes(text: &Text, separator: u8, sep_line_bytes: usize, first_row: u64) -> Result<()> {
+pub fn check_quotes(text: &Text, dialect: Dialect, first_row: u64) -> Result<()> {
     enum InCell {
         Start,
         Plain,
@@ -93,7 +101,7 @@ pub fn check_quotes(text: &Text, separator: u8, sep_line_bytes: usize, first_row
     }
     let mut state = InCell::Start;
     let mut row = 1;
-    for byte in BufReader::new(text.reader()).bytes().skip(sep_line_bytes) {
+    for byte in BufReader::new(text.reader()).bytes().skip(dialect.sep_line_bytes) {
         state = match (state, byte.map_err(temp_file_error)?) {
             (InCell::Quoted, b'"') => InCell::Closed,
             (InCell::Quoted, _) | (InCell::Start | InCell::Closed, b'"') => InCell::Quoted,
@@ -101,7 +109,7 @@ pub fn check_quotes(text: &Text, separator: u8, sep_line_bytes: usize, first_row
                 row += 1;
                 InCell::Start
             }
-            (_, byte) if byte == separator => InCell::Start,
+            (_, byte) if byte == dialect.separator => InCell::Start,
             (InCell::Closed | InCell::Padding, b' ') => InCell::Padding,
             (InCell::Closed | InCell::Padding, _) if row >= first_row => {
                 return Err(format!(

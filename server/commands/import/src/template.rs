@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use crate::{Result, Sheet};
+use crate::{Result, Row, Sheet};
 
 /// A text with placeholders, such as `contacts/{id}`. `{{` gives a literal brace. Braces that do not directly enclose a name,
 /// as in GraphQL's `{ id }`, are literal too.
@@ -34,7 +34,7 @@ impl Template {
             parts.push(Part::Literal(before.to_owned()));
             text = match split_placeholder(rest) {
                 Some((name, after)) => {
-                    parts.push(Part::Column(sheet.column(name)?));
+                    parts.push(Part::Column(sheet.require_column(name)?));
                     after
                 }
                 None => {
@@ -51,6 +51,11 @@ impl Template {
 
     pub fn columns(&self) -> impl Iterator<Item = usize> {
         self.0.iter().filter_map(|part| if let Part::Column(column) = part { Some(*column) } else { None })
+    }
+
+    /// Whether the template has columns, and all their cells are empty.
+    pub fn has_only_empty_cells(&self, row: &Row) -> bool {
+        self.columns().next().is_some() && self.columns().all(|column| row.cell(column).is_none())
     }
 
     /// The column, if the template has nothing else.

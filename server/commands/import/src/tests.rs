@@ -134,7 +134,7 @@ fn a_cell_is_escaped_in_the_path_the_query_and_the_body() {
     let body = Some(r#"{"q": "{ id }", "n": "{n}", "name": "Dr {id}", "more": {"x": "{empty}"}}"#.to_owned());
     let options = Options {
         body,
-        kinds: vec![("N".to_owned(), ColumnType::Number)],
+        column_types: vec![("N".to_owned(), ColumnType::Number)],
         ..options("patch", "a/{id}?q={id}&e={empty}")
     };
     // The id is `x/?&#"{n}`, whose characters have a meaning in URLs, JSON and templates.
@@ -163,8 +163,9 @@ fn empty_cells_are_sent_only_if_the_user_asks_to_clear_their_fields() {
     let renamed = vec![("size".to_owned(), "n".to_owned())];
     let cleared = r#"{"data":[{"n":null,"note":""}]}"#;
     for (clears_empty, expected_body) in [(false, None), (true, Some(cleared))] {
-        let kinds = vec![("size".to_owned(), ColumnType::Number)];
-        let options = Options { clears_empty, kinds, renamed: renamed.clone(), ..options("PATCH", "a/{id}") };
+        let column_types = vec![("size".to_owned(), ColumnType::Number)];
+        let options =
+            Options { clears_empty, column_types, renamed: renamed.clone(), ..options("PATCH", "a/{id}") };
         let mut mapping = Mapping::new(&sheet, options).unwrap();
         mapping.put_fields_at("/data/0");
         let row = sheet.rows().unwrap().next().expect("the file has a row").unwrap();

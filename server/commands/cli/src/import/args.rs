@@ -199,7 +199,7 @@ impl Args {
             body: self.body.clone(),
             renamed: self.rename.clone(),
             skipped: self.skip.clone(),
-            kinds: self.kinds.clone(),
+            column_types: self.kinds.clone(),
             clears_empty: self.clear_empty,
             is_form: self.headers.iter().any(is_form),
             key: self.key.clone(),
