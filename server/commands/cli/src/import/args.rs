@@ -139,7 +139,7 @@ impl Args {
     }
 
     /// The file's name, without its extension.
-    pub fn whole_stem(&self) -> String {
+    pub fn file_stem(&self) -> String {
         match self.file.file_stem() {
             Some(stem) if !self.reads_standard_input() => stem.to_string_lossy().into_owned(),
             _ => "stdin".to_owned(),
@@ -147,8 +147,8 @@ impl Args {
     }
 
     /// The file's name without its extension and without the `.results` suffix: `leads` for `leads.results.2.csv`.
-    pub fn stem(&self) -> String {
-        let stem = self.whole_stem();
+    pub fn original_stem(&self) -> String {
+        let stem = self.file_stem();
         match stem.rsplit_once(".results") {
             // The space matches a copy such as `leads.results (1).csv`.
             Some((original, rest)) if rest.is_empty() || rest.starts_with(['.', ' ']) => original.to_owned(),
@@ -159,7 +159,7 @@ impl Args {
     /// The consumer name that labels the import's calls. It comes from `--name`, or else from `from_results` (a name that was
     /// derived from a results file), or else from the file's name.
     pub fn consumer(&self, from_results: Option<String>) -> String {
-        let name = self.name.clone().or(from_results).unwrap_or_else(|| self.stem());
+        let name = self.name.clone().or(from_results).unwrap_or_else(|| self.original_stem());
         Args::consumer_named(&name)
     }
 

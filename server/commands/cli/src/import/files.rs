@@ -89,7 +89,7 @@ impl Drop for ResultsFile {
 
 /// The files that earlier runs may have written, newest first, and without the input.
 pub fn earlier_results(args: &Args, is_json: bool) -> Vec<PathBuf> {
-    let prefix = format!("{}.results.", args.stem());
+    let prefix = format!("{}.results.", args.original_stem());
     let mut paths =
         files_beside(&default_path(args, is_json, FIRST_NUMBER), |name| name.starts_with(&prefix));
     if let Some(chosen_path) = &args.results {
@@ -157,8 +157,8 @@ fn number_suffix(number: u32) -> String {
 
 /// The input's own number, if it is a results file: 1 for `leads.results.csv`, and 2 for `leads.results.2.csv`.
 fn number_of_input(args: &Args) -> Option<u32> {
-    let whole_stem = args.whole_stem();
-    let suffix = whole_stem.strip_prefix(&format!("{}.results", args.stem()))?;
+    let file_stem = args.file_stem();
+    let suffix = file_stem.strip_prefix(&format!("{}.results", args.original_stem()))?;
     if suffix.is_empty() {
         return Some(FIRST_NUMBER);
     }
@@ -171,7 +171,7 @@ fn path_from_input(args: &Args, is_json: bool, suffix: &str) -> PathBuf {
         .file
         .extension()
         .map_or(if is_json { "jsonl" } else { "csv" }.into(), |extension| extension.to_string_lossy());
-    let name = format!("{}.results{suffix}.{ending}", args.stem());
+    let name = format!("{}.results{suffix}.{ending}", args.original_stem());
     // Use the working directory if the input is a pipe such as /dev/fd/63, beside which no file can be created.
     if args.file.is_file() { args.file.with_file_name(name) } else { name.into() }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use tollgate_proxy_api::{calls::CallState, imports::CallKind};
 use tollgate_store::CallId;
 
-use super::decision::{Action, Risk};
+use super::decision::{Action, Decision, Risk};
 
 #[derive(Default)]
 pub struct Plan {
@@ -27,7 +27,7 @@ pub struct Plan {
     /// Earlier results list created records that have no row in this file. Overwriting those results would lose their ids.
     pub lacks_created_rows: bool,
     /// Some row of the file was sent with this run's credential before.
-    pub knows_credential: bool,
+    pub was_credential_used_before: bool,
     /// The most rows in a batch.
     pub batch_size: u64,
 }
@@ -43,14 +43,14 @@ pub struct Entry {
     pub doubt: Option<Doubt>,
     /// The call that was made for this row, or for an earlier version of the row.
     pub call: Option<CallId>,
-    /// The state that the row's call had at the survey.
-    pub call_state: Option<CallState>,
-    /// Where the row's result is, once the proxy has erased it.
-    pub result_file: Option<ResultSource>,
+    /// The state of `call` at the survey, or when this run submitted it.
+    pub last_known_state: Option<CallState>,
+    /// The file in which an earlier run wrote the row's result. That result is copied if the proxy has erased the call.
+    pub earlier_result_source: Option<ResultSource>,
     /// The row's call had another credential.
     pub had_other_credential: bool,
     /// Only the input says that the row was sent.
-    pub is_only_listed: bool,
+    pub is_sent_only_according_to_input: bool,
     /// A waiting call that must be cancelled before the row is sent.
     pub call_to_cancel: Option<CallId>,
     /// An earlier call that must give up its idempotency key, so that the row can be sent again under that key.
@@ -87,16 +87,27 @@ impl Entry {
         action: Action::Skip,
         doubt: None,
         call: None,
-        call_state: None,
-        result_file: None,
+        last_known_state: None,
+        earlier_result_source: None,
         had_other_credential: false,
-        is_only_listed: false,
+        is_sent_only_according_to_input: false,
         call_to_cancel: None,
         replaces: None,
         has_import_scoped_key: false,
         is_batched: false,
         has_failed_before: false,
     };
+
+    /// Sets the action. A doubtful row is planned to be sent, until the user chooses its safe action.
+    pub fn apply_decision(&mut self, decision: Decision) {
+        match decision {
+            Decision::Certain(action) => self.action = action,
+            Decision::Ask { risk, safe } => {
+                self.action = Action::Send;
+                self.doubt = Some(Doubt { risk, safe_action: safe });
+            }
+        }
+    }
 
     pub fn risk(&self) -> Option<Risk> {
         self.doubt.map(|doubt| doubt.risk)

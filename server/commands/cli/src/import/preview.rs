@@ -59,7 +59,7 @@ pub async fn show(
         body: &keyed.request.body,
     });
     // There is no estimate if no row is left to send.
-    let calls = first_rows.iter().map(|keyed| rows.call(keyed, &keyed.request, &keyed.key)).collect();
+    let calls = first_rows.iter().map(|keyed| rows.usual_call(keyed)).collect();
     let answer = rows.estimate(calls, plan.requests()).await?;
     let estimate = answer.plan.as_ref().and_then(|findings| findings.estimate.as_ref());
     let preview = Preview {

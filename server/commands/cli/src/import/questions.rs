@@ -130,7 +130,7 @@ pub fn questions(plan: &Plan) -> Vec<Question> {
     let mut questions = Vec::new();
     let sent_with_other_credential =
         plan.entries_with(Action::SentEarlier).filter(|entry| entry.had_other_credential).count() as u64;
-    if sent_with_other_credential > 0 && !plan.knows_credential {
+    if sent_with_other_credential > 0 && !plan.was_credential_used_before {
         questions.push(question_about_credential(sent_with_other_credential));
     }
     let mut rows_by_risk = BTreeMap::<Risk, Vec<u64>>::new();

@@ -21,6 +21,7 @@ use tollgate_proxy_api::{
 };
 
 use super::{
+    call_result::{is_unfinished, outcome_of},
     decision::Action,
     files::{ResultsFile, cannot_write},
     plan::{Entry, Plan, ResultSource},
@@ -81,7 +82,7 @@ async fn fetch_next_results(
     screen: &mut Screen,
 ) -> Result<VecDeque<Option<CallResult>>, Failure> {
     let ids: Vec<_> = entries.iter().filter_map(|entry| entry.call).take(CHUNK_ROWS).collect();
-    let results = screen.retry_while_unavailable(async || rows.results(&ids).await).await?;
+    let results = screen.retry_while_unavailable(async || rows.first_page_of_results(&ids).await).await?;
     Ok(results.into())
 }
 
@@ -99,17 +100,6 @@ fn warn_about_missing_fields(missing_fields: &[&Field]) {
     }
 }
 
-pub fn outcome_of(result: CallResult) -> Outcome {
-    Outcome {
-        state: result.state.name().to_owned(),
-        status: result.status.map(u64::from),
-        message: result.message,
-        body: result.body,
-        warning: result.warning,
-        ..Outcome::default()
-    }
-}
-
 /// Builds the outcome to write beside a row, or `None` if the row has no request. `result` is the result of the row's call, if
 /// the proxy still has it.
 fn row_outcome(
@@ -118,8 +108,8 @@ fn row_outcome(
     entry: &Entry,
     result: Option<CallResult>,
 ) -> Result<Option<Outcome>, Failure> {
-    // `entry.call_state` dates from the survey or the submission, whereas `result.state` is current.
-    let was_unfinished_in_this_run = entry.call_state.is_some_and(is_unfinished);
+    // `entry.last_known_state` dates from the survey or the submission, whereas `result.state` is current.
+    let was_unfinished_in_this_run = entry.last_known_state.is_some_and(is_unfinished);
     let mut outcome = match entry.action {
         Action::Skip => return Ok(None),
         Action::Send => {
@@ -143,11 +133,6 @@ fn row_outcome(
     Ok(Some(outcome))
 }
 
-/// Whether the call has yet to finish.
-pub fn is_unfinished(state: CallState) -> bool {
-    matches!(state, CallState::Waiting | CallState::Sending)
-}
-
 /// The outcome of a row of which another version was sent. It shows that version's response fields, such as the record's id,
 /// but not its status.
 fn changed_outcome(earlier: ResultCells, result: Option<CallResult>) -> Outcome {
@@ -163,9 +148,8 @@ fn changed_outcome(earlier: ResultCells, result: Option<CallResult>) -> Outcome 
 /// The outcome of a row whose call the proxy has erased.
 fn expired_outcome(entry: &Entry) -> Outcome {
     let is_write = entry.kind == CallKind::Create || entry.kind.is_update();
-    let has_earlier_result = entry.result_file.is_some();
-    let last_known_state = entry.call_state;
-    match last_known_state {
+    let has_earlier_result = entry.earlier_result_source.is_some();
+    match entry.last_known_state {
         Some(CallState::Succeeded) if has_earlier_result => without_response("succeeded", ""),
         Some(CallState::Succeeded) if is_write => {
             without_response("succeeded", "an earlier run has sent the row; the response has expired")
@@ -181,9 +165,9 @@ fn expired_outcome(entry: &Entry) -> Outcome {
     }
 }
 
-/// The result columns that an earlier run wrote for this row. `entry.result_file` says which file has them.
+/// The result columns that an earlier run wrote for this row.
 fn earlier_cells(rows: &Rows<'_>, row: &Row, entry: &Entry) -> Result<ResultCells, Failure> {
-    match entry.result_file {
+    match entry.earlier_result_source {
         Some(ResultSource::Input) => Ok(ResultCells::of(rows.sheet, row)),
         Some(ResultSource::Archive(index)) => rows.archive.cells(index).map_err(Failure::new),
         None => Ok(ResultCells::default()),

@@ -72,7 +72,7 @@ impl Rows<'_> {
     pub fn check(&self) -> Result<usize, Failure> {
         let mut rows = 0;
         let mut faults = Vec::new();
-        let mut keys = self.keys();
+        let mut keys = self.new_key_generator();
         for row in self.sheet.rows().map_err(|problem| self.invalid(&problem))? {
             rows += 1;
             if let Err(fault) = row.and_then(|row| self.check_row(&row, &mut keys)) {
@@ -107,10 +107,12 @@ impl Rows<'_> {
 
     /// The rows that become calls, each with its request and its key. Skipped rows are left out.
     pub fn keyed(&self) -> Result<impl Iterator<Item = Result<KeyedRow, Failure>>, Failure> {
-        let mut keys = self.keys();
+        let mut keys = self.new_key_generator();
         // This is a second pass over the file, with one item for each row. It is empty without a mapping of 0.5.0.
         let second_pass = match &self.mapping_of_0_5 {
-            Some(mapping) => Some(mapping.requests(self.keys()).map_err(|problem| self.invalid(&problem))?),
+            Some(mapping) => {
+                Some(mapping.requests(self.new_key_generator()).map_err(|problem| self.invalid(&problem))?)
+            }
             None => None,
         };
         let mut rows_in_0_5 = second_pass.into_iter().flatten();
@@ -137,6 +139,11 @@ impl Rows<'_> {
         let key = keys.next(&request, row.number)?;
         let listed_result = self.listed_results.read(&row);
         Ok(Some(KeyedRow { index, row, request, key, listed_result, request_in_0_5 }))
+    }
+
+    /// The call for a row with its own request and key.
+    pub fn usual_call(&self, keyed: &KeyedRow) -> RowCall {
+        self.call(keyed, &keyed.request, &keyed.key)
     }
 
     /// The call for a row with this request and this idempotency key.
@@ -198,14 +205,14 @@ impl Rows<'_> {
 
     /// Fetches the results for a prefix of `ids`: as many as fit into one response, and at least one. An erased call gives
     /// `None`.
-    pub async fn results(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
+    pub async fn first_page_of_results(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
         let ids = ids.iter().take(CHUNK_ROWS).map(CallId::to_string).collect();
         let Results { results } = self.proxy.post("/results", &Ids { ids }).await?;
         Ok(results)
     }
 
     /// The results of all the calls, without their bodies.
-    pub async fn states(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
+    pub async fn results_without_bodies(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
         let mut states = Vec::new();
         while states.len() < ids.len() {
             for result in self.results(&ids[states.len()..]).await? {
@@ -216,7 +223,7 @@ impl Rows<'_> {
     }
 
     /// A new generator of idempotency keys. It numbers equal rows, so each pass over the file needs its own.
-    pub fn keys(&self) -> KeyGenerator {
+    pub fn new_key_generator(&self) -> KeyGenerator {
         KeyGenerator::new(&self.label.import, &self.label.tag)
     }
 

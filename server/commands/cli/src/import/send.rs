@@ -14,9 +14,9 @@ use tollgate_proxy_api::{
 use tollgate_store::CallId;
 
 use super::{
+    call_result::is_unfinished,
     decision::Action,
     plan::{Entry, Plan},
-    report::is_unfinished,
     rows::{CHUNK_ROWS, KeyedRow, RowCall, Rows, next_chunk, parse_call_id},
     trial::{self, TRIAL_ROWS},
     wait::{self, Rejected, Until, WaitOutcome},
@@ -164,7 +164,7 @@ impl Sender<'_> {
     fn build_call(&self, keyed: &KeyedRow) -> RowCall {
         let entry = &self.plan.entries[keyed.index];
         let scoped_key = if entry.has_import_scoped_key {
-            self.rows.keys().import_scoped_key(&keyed.request)
+            self.rows.new_key_generator().import_scoped_key(&keyed.request)
         } else {
             None
         };
@@ -185,7 +185,10 @@ impl Sender<'_> {
         // Inspect two chunks, because the last one may have arrived after the cancellation and escaped it.
         let calls = self.call_ids(Action::SentNow);
         let newest = &calls[calls.len().saturating_sub(2 * CHUNK_ROWS)..];
-        let results = self.screen.retry_while_unavailable(async || self.rows.states(newest).await).await?;
+        let results = self
+            .screen
+            .retry_while_unavailable(async || self.rows.results_without_bodies(newest).await)
+            .await?;
         Ok(results.iter().flatten().any(|result| result.state == CallState::Cancelled))
     }
 
@@ -216,8 +219,10 @@ impl Sender<'_> {
             self.cancel_calls(&[call]).await?;
             return Ok(SendOutcome::PlanOutdated);
         }
-        let results =
-            self.screen.retry_while_unavailable(async || self.rows.states(&calls_of_this_run).await).await?;
+        let results = self
+            .screen
+            .retry_while_unavailable(async || self.rows.results_without_bodies(&calls_of_this_run).await)
+            .await?;
         if results.iter().flatten().any(|result| result.state == CallState::Succeeded) {
             // Leave the other rows waiting. The credential has worked before, so the account may only have run out of credit.
             return Ok(SendOutcome::Stopped(Failure::new(format!("the import is paused: {}", pause.message)).advise(
@@ -273,8 +278,11 @@ impl Sender<'_> {
         let mut results = Vec::new();
         while results.len() < calls.len() {
             let rest = &calls[results.len()..];
-            results
-                .extend(self.screen.retry_while_unavailable(async || self.rows.results(rest).await).await?);
+            results.extend(
+                self.screen
+                    .retry_while_unavailable(async || self.rows.first_page_of_results(rest).await)
+                    .await?,
+            );
         }
         Ok(results.into_iter().flatten().collect())
     }
@@ -285,7 +293,7 @@ impl Sender<'_> {
         for entry in
             self.plan.entries_with(Action::SentEarlier).chain(self.plan.entries_with(Action::SentNow))
         {
-            if entry.call_state.is_some_and(is_unfinished) {
+            if entry.last_known_state.is_some_and(is_unfinished) {
                 calls.extend(entry.call);
             }
         }
@@ -300,7 +308,7 @@ impl Sender<'_> {
 /// Records the proxy's answer to a row that was submitted.
 fn record_answer(entry: &mut Entry, answer: &Answer) {
     // A result from an earlier results file no longer applies.
-    entry.result_file = None;
+    entry.earlier_result_source = None;
     if answer.earlier.as_ref().is_some_and(|earlier| earlier.differs == Some(Difference::Request)) {
         // Another run has taken the row's key since the survey, perhaps for another list.
         entry.action = Action::Changed;
@@ -308,6 +316,6 @@ fn record_answer(entry: &mut Entry, answer: &Answer) {
     } else {
         entry.action = Action::SentNow;
         entry.call = parse_call_id(&answer.id);
-        entry.call_state = answer.state;
+        entry.last_known_state = answer.state;
     }
 }

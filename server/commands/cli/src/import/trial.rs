@@ -2,7 +2,10 @@
 
 use tollgate_proxy_api::{calls::CallState, imports::CallResult};
 
-use super::{report::outcome_of, rows::format_rows, wait::succeeded_without_warning};
+use super::{
+    call_result::{outcome_of, succeeded_without_warning},
+    rows::format_rows,
+};
 use crate::Failure;
 
 pub const TRIAL_ROWS: usize = 20;

@@ -8,11 +8,14 @@ use tollgate_proxy_api::{
     Problem,
     backlogs::{Backlog, Backlogs},
     calls::{CallState, Summary},
-    imports::CallResult,
 };
 use tollgate_store::CallId;
 
-use super::{plan::Plan, report::is_unfinished, rows::Rows};
+use super::{
+    call_result::{is_unfinished, succeeded_without_warning},
+    plan::Plan,
+    rows::Rows,
+};
 use crate::{
     Code, Failure,
     calls::{
@@ -135,10 +138,6 @@ pub async fn backlogs(rows: &Rows<'_>, plan: &Plan, screen: &mut Screen) -> Resu
     Ok(backlogs)
 }
 
-pub fn succeeded_without_warning(result: &CallResult) -> bool {
-    result.state == CallState::Succeeded && result.warning.is_none()
-}
-
 /// Removes finished calls from the front of `open`. Returns whether one of them has succeeded without a warning.
 async fn drop_finished(
     rows: &Rows<'_>,
@@ -148,7 +147,8 @@ async fn drop_finished(
     let mut has_success = false;
     loop {
         let ids: Vec<_> = open.drain(..open.len().min(POLLED_CALLS)).collect();
-        let results = screen.retry_while_unavailable(async || rows.states(&ids).await).await?;
+        let results =
+            screen.retry_while_unavailable(async || rows.results_without_bodies(&ids).await).await?;
         let mut finished = 0;
         // Go backwards, so that the unfinished calls return to the front in their original order.
         for (id, result) in ids.into_iter().zip(results).rev() {

@@ -107,7 +107,7 @@ impl Survey<'_> {
     pub fn distrust_renumbered_keys(&mut self) {
         if self.has_moved_row && self.plan.count(Action::Changed) > 0 {
             // The later checks trust a match by `--key` only while this is set.
-            self.is_known_file = false;
+            self.was_file_imported_before = false;
         }
     }
 
@@ -175,7 +175,7 @@ impl Survey<'_> {
     /// The number of this file's rows that earlier runs are known to have sent.
     fn recognised_rows(&self) -> u64 {
         // Do not count matches that rest on `--key` alone. The keys may be row numbers, which an unrelated file has too.
-        let matches_only_by_key = self.rows.has_key_column && !self.is_known_file;
+        let matches_only_by_key = self.rows.has_key_column && !self.was_file_imported_before;
         let recognised_calls = if matches_only_by_key { 0 } else { self.matched_calls.len() as u64 };
         recognised_calls + self.rows_only_in_results
     }
@@ -203,9 +203,9 @@ impl Survey<'_> {
             }
             // A `Changed` row shows the call and the result of its other version, which may be a row of the unrelated file.
             let safe_action = entry.doubt.map_or(entry.action, |doubt| doubt.safe_action);
-            if safe_action == Action::Changed && !self.is_known_file {
+            if safe_action == Action::Changed && !self.was_file_imported_before {
                 entry.call = None;
-                entry.result_file = None;
+                entry.earlier_result_source = None;
             }
         }
     }

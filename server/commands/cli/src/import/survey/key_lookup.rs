@@ -32,7 +32,7 @@ pub async fn find(
     chunk: &[KeyedRow],
     imports: &[Import],
 ) -> Result<Vec<KeyLookup>, Failure> {
-    let calls = chunk.iter().map(|keyed| rows.call(keyed, &keyed.request, &keyed.key)).collect();
+    let calls = chunk.iter().map(|keyed| rows.usual_call(keyed)).collect();
     let answers = rows.look_up(calls).await?.calls;
     let mut found: Vec<_> =
         answers.into_iter().map(|answer| KeyLookup { answer, has_import_scoped_key: false }).collect();

@@ -31,7 +31,9 @@ pub async fn refresh(rows: &Rows<'_>, chunk: &mut [KeyedRow]) -> Result<HashMap<
         }
     }
     let mut replaceable = HashMap::new();
-    for ((index, listed_result), result) in listed_results.into_iter().zip(rows.states(&ids).await?) {
+    for ((index, listed_result), result) in
+        listed_results.into_iter().zip(rows.results_without_bodies(&ids).await?)
+    {
         let Some(result) = result else { continue };
         match (listed_result.state, result.state) {
             (ListedState::NotPerformed, CallState::Succeeded | CallState::Unknown) => {

@@ -33,7 +33,7 @@ struct Survey<'r> {
     /// The waiting calls that can be cancelled without asking, because they certainly belong to rows of this file.
     cancellable_calls: HashSet<CallId>,
     /// Whether some row proves that this file was imported before: it lists an earlier result, or equals an earlier request.
-    is_known_file: bool,
+    was_file_imported_before: bool,
     /// Whether earlier results have the request of some row under another `--key`.
     has_moved_row: bool,
     /// The rows that update a record, in file order.
@@ -71,7 +71,7 @@ pub async fn plan_rows(rows: &Rows<'_>, row_count: usize) -> Result<Plan, Failur
         rows_only_in_results: 0,
         matched_archive_rows: HashSet::new(),
         cancellable_calls: HashSet::new(),
-        is_known_file: false,
+        was_file_imported_before: false,
         has_moved_row: false,
         updates: Vec::new(),
         creates: Vec::new(),

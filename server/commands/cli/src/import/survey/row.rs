@@ -3,11 +3,12 @@
 //! This is the first pass of planning an import. It looks for earlier attempts to send the row in three places. They are the
 //! proxy's stored call with the row's idempotency key, the result columns of the input, and the archive of other results files.
 
-use tollgate_import::{ListedResult, ListedState};
+use tollgate_import::{Archive, ListedResult, ListedState};
 use tollgate_proxy_api::{
     calls::CallState,
     imports::{Answer, CallKind, Difference, EarlierCall},
 };
+use tollgate_store::CallId;
 
 use super::{
     KnownCreate, MatchedCall, Survey,
@@ -17,12 +18,18 @@ use super::{
 use crate::{
     Failure,
     import::{
-        decision::{Action, Decision, Risk, RowHistory, StoredCall, Version},
-        plan::{Doubt, Entry, ResultSource},
-        report::is_unfinished,
+        call_result::is_unfinished,
+        decision::{Action, Risk, RowHistory, StoredCall, Version},
+        plan::{Entry, ResultSource},
         rows::{KeyedRow, outdated_proxy_error, parse_call_id},
     },
 };
+
+/// A result that an earlier run wrote for the row, and the file that has it.
+struct EarlierResult<'a> {
+    source: ResultSource,
+    listed: &'a ListedResult,
+}
 
 impl Survey<'_> {
     /// Decides what to do with one row, and stores its entry in the plan. `replaceable_call` is the state of the call that the
@@ -57,16 +64,14 @@ impl Survey<'_> {
         };
 
         let archive_index = archived.map(|(index, _)| index);
-        history.has_result = self.link_earlier_call(&mut entry, keyed, &history, archive_index);
-        match history.decide() {
-            Decision::Certain(action) => entry.action = action,
-            Decision::Ask { risk, safe } => {
-                // Plan to send the row. The user's answer may change that to `safe`.
-                entry.action = Action::Send;
-                entry.doubt = Some(Doubt { risk, safe_action: safe });
-            }
+        let earlier_results = find_earlier_results(&self.rows.archive, keyed, &history, archive_index);
+        self.note_earlier_results(&history, &earlier_results);
+        link_earlier_call(&mut entry, &history, &earlier_results);
+        if let Some(result) = best_result_of_call(&earlier_results, entry.call) {
+            entry.earlier_result_source = Some(result.source);
+            history.has_result = result.listed.has_result;
         }
-
+        entry.apply_decision(history.decide());
         choose_key(&mut entry, &history, &answer);
         self.allow_cancelling_own_call(&mut entry, keyed, &history, replaceable_call);
 
@@ -110,7 +115,7 @@ impl Survey<'_> {
         self.has_moved_row |= self.rows.has_key_column
             && history.archived != Some(Version::Same)
             && self.rows.archive.has_request(&keyed.request);
-        self.is_known_file |= history.listed.is_some()
+        self.was_file_imported_before |= history.listed.is_some()
             || history.stored_call.is_some_and(|stored_call| stored_call.has_same_request);
     }
 
@@ -153,7 +158,7 @@ impl Survey<'_> {
         if counts_as_sent {
             *sent_calls += 1;
             let has_same_request_and_credential = earlier.differs.is_none();
-            self.plan.knows_credential |= has_same_request_and_credential;
+            self.plan.was_credential_used_before |= has_same_request_and_credential;
             entry.had_other_credential = earlier.differs == Some(Difference::Credential);
         }
         self.plan.imports.insert(earlier.consumer);
@@ -188,55 +193,65 @@ impl Survey<'_> {
         if is_of_this_import || is_same_create { Some((index, version)) } else { None }
     }
 
-    /// Sets the entry's earlier call, that call's state, and the file that has its result. Marks the matching rows of the
-    /// archive as matched. Returns whether a results file has the complete result.
-    fn link_earlier_call(
-        &mut self,
-        entry: &mut Entry,
-        keyed: &KeyedRow,
-        history: &RowHistory,
-        archived_by_key: Option<usize>,
-    ) -> bool {
-        let stored_call = history.related_call();
-
-        // Collect the row's listed results: first the input's, then those of the archive.
-        let archive = &self.rows.archive;
-        let mut listed_results = Vec::new();
-        let mut calls = Vec::from_iter(stored_call.map(|stored_call| stored_call.id));
-        if let Some(listed_result) = &keyed.listed_result
-            && history.is_listed_as_sent()
-        {
-            listed_results.push((ResultSource::Input, listed_result));
-            calls.extend(parse_call_id(&listed_result.call));
-            entry.is_only_listed = history.identical_call().is_none();
+    /// Notes the archived rows that match this row, and counts the row if only results files show that it was sent.
+    fn note_earlier_results(&mut self, history: &RowHistory, results: &[EarlierResult<'_>]) {
+        for result in results {
+            if let ResultSource::Archive(index) = result.source {
+                self.matched_archive_rows.insert(index);
+            }
         }
-        let archived_by_call = calls.iter().filter_map(|id| archive.find_by_call(&id.to_string()));
-        for index in archived_by_call.chain(archived_by_key) {
-            listed_results.push((ResultSource::Archive(index), &archive.rows()[index].listed_result));
-            self.matched_archive_rows.insert(index);
-        }
-
-        // Take the call from the proxy if it has one, and otherwise from the first listed result.
-        if let Some(stored_call) = stored_call {
-            entry.call = Some(stored_call.id);
-            entry.call_state = Some(stored_call.state);
-        } else if let Some((_, listed_result)) = listed_results.first() {
-            entry.call = parse_call_id(&listed_result.call);
-            entry.call_state = Some(if listed_result.state == ListedState::Succeeded {
-                CallState::Succeeded
-            } else {
-                CallState::Unknown
-            });
+        if history.related_call().is_none() && !results.is_empty() {
             self.rows_only_in_results += 1;
         }
-        // Choose among the listed results of that call, and prefer one with a complete result. Results of 0.5.0 name no call.
-        listed_results.retain(|(_, listed_result)| {
-            listed_result.call.is_none() || parse_call_id(&listed_result.call) == entry.call
-        });
-        let complete = listed_results.iter().find(|(_, listed_result)| listed_result.has_result);
-        entry.result_file = complete.or(listed_results.first()).map(|(file, _)| *file);
-        complete.is_some()
     }
+}
+
+/// The results that list the row as sent: first the input's, then those of the archive.
+fn find_earlier_results<'a>(
+    archive: &'a Archive,
+    keyed: &'a KeyedRow,
+    history: &RowHistory,
+    archived_by_key: Option<usize>,
+) -> Vec<EarlierResult<'a>> {
+    let mut results = Vec::new();
+    let mut calls = Vec::from_iter(history.related_call().map(|stored_call| stored_call.id));
+    if let Some(listed) = &keyed.listed_result
+        && history.is_listed_as_sent()
+    {
+        results.push(EarlierResult { source: ResultSource::Input, listed });
+        calls.extend(parse_call_id(&listed.call));
+    }
+    let archived_by_call = calls.iter().filter_map(|id| archive.find_by_call(&id.to_string()));
+    for index in archived_by_call.chain(archived_by_key) {
+        let listed = &archive.rows()[index].listed_result;
+        results.push(EarlierResult { source: ResultSource::Archive(index), listed });
+    }
+    results
+}
+
+/// Records the row's earlier call in `entry`: the call that the proxy has, or else the call of the first earlier result.
+fn link_earlier_call(entry: &mut Entry, history: &RowHistory, results: &[EarlierResult<'_>]) {
+    entry.is_sent_only_according_to_input = history.is_listed_as_sent() && history.identical_call().is_none();
+    if let Some(stored_call) = history.related_call() {
+        entry.call = Some(stored_call.id);
+        entry.last_known_state = Some(stored_call.state);
+    } else if let Some(first) = results.first() {
+        let has_succeeded = first.listed.state == ListedState::Succeeded;
+        entry.call = parse_call_id(&first.listed.call);
+        entry.last_known_state = Some(if has_succeeded { CallState::Succeeded } else { CallState::Unknown });
+    }
+}
+
+/// The call's first complete result, or else its first result. Results of 0.5.0 name no call, so they match any call.
+fn best_result_of_call<'a>(
+    results: &'a [EarlierResult<'a>],
+    call: Option<CallId>,
+) -> Option<&'a EarlierResult<'a>> {
+    let mut of_call = results
+        .iter()
+        .filter(|result| result.listed.call.is_none() || parse_call_id(&result.listed.call) == call);
+    let complete = of_call.clone().find(|result| result.listed.has_result);
+    complete.or_else(|| of_call.next())
 }
 
 /// Records in `entry` how the row gets an idempotency key if it is sent, and which waiting call must be cancelled first.
