@@ -119,7 +119,7 @@ pub fn exit_code(status: ExitStatus) -> ExitCode {
 /// Returns the program's exit code. If SIGHUP, SIGINT or SIGTERM killed the program, kills this process with the same signal
 /// instead: a shell needs that to leave a loop after Ctrl-C, and systemd to see a clean stop. Process 1 of a container cannot
 /// kill itself in this way, so it always returns the code.
-pub fn end_like(status: ExitStatus) -> ExitCode {
+pub fn propagate_exit(status: ExitStatus) -> ExitCode {
     if let Some(signal @ (SIGHUP | SIGINT | SIGTERM)) = status.signal()
         && process::id() != 1
     {

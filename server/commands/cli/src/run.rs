@@ -23,7 +23,7 @@ use tollgate_vendors::route::{OriginPattern, PRIORITIES};
 use super::calls::client::{Connection, ProxyClient};
 use crate::{
     Code, Failure,
-    child::{Child, end_like},
+    child::{Child, propagate_exit},
     orphans::Orphans,
 };
 
@@ -99,7 +99,7 @@ pub async fn run(args: Args) -> ExitCode {
     match Child::start(&mut command, Some(Orphans::adopt())) {
         Ok(child) => {
             let program_status = forwarder.serve(wait_for_processes(child, &forwarder)).await;
-            end_like(program_status)
+            propagate_exit(program_status)
         }
         Err(code) => code,
     }
@@ -123,7 +123,7 @@ async fn wait_for_processes(mut child: Child, forwarder: &Forwarder) -> ExitStat
 }
 
 async fn start_forwarder(args: &Args) -> Result<Arc<Forwarder>, Failure> {
-    let client = ProxyClient::new(&args.connection)?.under("/_upstreams/");
+    let client = ProxyClient::new(&args.connection)?.with_path_prefix("/_upstreams/");
     let hosts = look_up_hosts(&client, args).await?;
     let headers = headers(&client, args)?;
     Ok(Forwarder::start(hosts, TollgateProxy::new(client.origin, client.http, headers)).await?)

@@ -98,7 +98,7 @@ impl ProxyClient {
     }
 
     /// Uses other routes than those under `/_calls`.
-    pub fn under(self, path_prefix: &'static str) -> ProxyClient {
+    pub fn with_path_prefix(self, path_prefix: &'static str) -> ProxyClient {
         ProxyClient { path_prefix, ..self }
     }
 

@@ -1,6 +1,6 @@
 //! `tollgate calls`: operates the deferred calls of a proxy, through its routes under `/_calls`.
 //!
-//! A deferred call is a request that the proxy stores, and sends when the vendor's limits allow it. A backlog, or line, is the
+//! A deferred call is a request that the proxy stores, and sends when the vendor's limits allow it. A backlog is the
 //! queue of such calls for one resource and consumer. A dead letter is a call that has failed or has an unknown outcome.
 
 pub(super) mod client;
@@ -13,7 +13,6 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use http::Method;
 use serde_json::json;
-use tollgate_presentation::text::thousands;
 use tollgate_proxy_api::{
     backlogs::Backlogs,
     calls::{Changed, Details, Page, Summary},
@@ -115,6 +114,30 @@ struct Selection {
     all: bool,
 }
 
+/// A change that applies to a [`Selection`] of calls.
+#[derive(Clone, Copy)]
+enum Change {
+    Retry,
+    Cancel,
+}
+
+impl Change {
+    /// The name of the command, and of the proxy's route.
+    fn verb(self) -> &'static str {
+        match self {
+            Change::Retry => "retry",
+            Change::Cancel => "cancel",
+        }
+    }
+
+    fn past_tense(self) -> &'static str {
+        match self {
+            Change::Retry => "retried",
+            Change::Cancel => "cancelled",
+        }
+    }
+}
+
 /// The parameters of a query.
 type Query = Vec<(&'static str, String)>;
 
@@ -136,10 +159,8 @@ pub async fn run(Args { command, connection }: Args) -> Result<ExitCode, Failure
             output.print(|| text::backlogs(&backlogs.typed.backlogs), || backlogs.json)?;
         }
         Command::Watch(filter) => return watch::run(&proxy, &filter.query(), output).await,
-        Command::Retry(selection) => retry_or_cancel(&proxy, "retry", "retried", selection, output).await?,
-        Command::Cancel(selection) => {
-            retry_or_cancel(&proxy, "cancel", "cancelled", selection, output).await?
-        }
+        Command::Retry(selection) => retry_or_cancel(&proxy, Change::Retry, selection, output).await?,
+        Command::Cancel(selection) => retry_or_cancel(&proxy, Change::Cancel, selection, output).await?,
         Command::Pause(filter) => {
             print_changes(proxy.send(Method::POST, "/pause", &filter.query()).await?, "paused", output)?
         }
@@ -169,17 +190,17 @@ async fn list(
     }
 }
 
-/// Retries or cancels the selected calls. `verb` names the route, and `past_tense` begins the printed result.
+/// Retries or cancels the selected calls.
 async fn retry_or_cancel(
     proxy: &ProxyClient,
-    verb: &str,
-    past_tense: &str,
+    change: Change,
     selection: Selection,
     output: Output,
 ) -> Result<(), Failure> {
     if !selection.ids.is_empty() {
-        return change_by_id(proxy, verb, past_tense, &selection.ids, output).await;
+        return change_by_id(proxy, change, &selection.ids, output).await;
     }
+    let verb = change.verb();
     let mut query = selection.filter.query();
     if query.is_empty() && !selection.all {
         return Err(Failure::with_code(
@@ -190,17 +211,17 @@ async fn retry_or_cancel(
     // Without `all`, the proxy refuses a change that has no filter. Any filter still applies.
     query.push(("all", "true".to_owned()));
     let changed = proxy.send(Method::POST, &format!("/{verb}"), &query).await?;
-    print_changes(changed, past_tense, output)
+    print_changes(changed, change.past_tense(), output)
 }
 
 /// Retries or cancels each call in turn. Changes all the calls that it can before it returns the first failure.
 async fn change_by_id(
     proxy: &ProxyClient,
-    verb: &str,
-    past_tense: &str,
+    change: Change,
     ids: &[CallId],
     output: Output,
 ) -> Result<(), Failure> {
+    let verb = change.verb();
     let mut failures = Vec::new();
     for id in ids {
         let changed = proxy.send::<Summary>(Method::POST, &format!("/{id}/{verb}"), &[]).await;
@@ -211,7 +232,7 @@ async fn change_by_id(
     // JSON output is a single document, so after a failure it has only the error.
     if failures.is_empty() || output == Output::Human {
         let changed = Changed { calls: (ids.len() - failures.len()) as u64, ..Changed::default() };
-        print_changes(Document { json: json!(changed), typed: changed }, past_tense, output)?;
+        print_changes(Document { json: json!(changed), typed: changed }, change.past_tense(), output)?;
     }
     // The caller prints the first failure.
     for failure in failures.iter().skip(1) {
@@ -225,41 +246,11 @@ fn print_changes(
     past_tense: &str,
     output: Output,
 ) -> Result<(), Failure> {
-    let text = changes_text(&changed, past_tense);
+    let text = text::changes(&changed, past_tense);
     for warning in [changed.warning, changed.refreshes_held].into_iter().flatten() {
         eprintln!("warning: {warning}");
     }
     output.print(|| text, || json)
-}
-
-fn changes_text(changed: &Changed, past_tense: &str) -> String {
-    let mut text = format!("{past_tense} {}", format_calls(changed.calls));
-    if changed.partly_performed > 0 {
-        let calls = format_calls(changed.partly_performed);
-        text += &format!(
-            "\nleft out {calls} that the vendor has partly performed; only a retry by id repeats such a call"
-        );
-    }
-    if changed.superseded > 0 {
-        let calls = format_calls(changed.superseded);
-        text += &format!(
-            "\nleft out {calls} that a later row or run of an import has superseded; import such rows again instead"
-        );
-    }
-    if changed.in_flight > 0 {
-        text += &format!(
-            "\n{} in flight can still finish, but will not be sent again",
-            format_calls(changed.in_flight)
-        );
-    }
-    if changed.resumed_refreshes {
-        text += "\nresumed the refreshes of OAuth grants";
-    }
-    text
-}
-
-fn format_calls(calls: u64) -> String {
-    if calls == 1 { "1 call".to_owned() } else { format!("{} calls", thousands(calls)) }
 }
 
 impl BacklogFilter {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tollgate_presentation::text::{duration, thousands};
 use tollgate_proxy_api::{
     backlogs::Backlog,
-    calls::{Details, Page, StoredBody, Summary},
+    calls::{Changed, Details, Page, StoredBody, Summary},
 };
 
 use super::client::Document;
@@ -97,7 +97,7 @@ pub fn backlogs(backlogs: &[Backlog]) -> String {
     ];
     let rows: Vec<_> = backlogs.iter().map(backlog_row).collect();
     let mut text = table(headings, &rows);
-    let notes: Vec<_> = notes(backlogs).map(|(_, note)| note).collect();
+    let notes: Vec<_> = notes(backlogs).map(|note| note.text).collect();
     if !notes.is_empty() {
         text += &format!("\n\n{}", notes.join("\n"));
     }
@@ -132,20 +132,29 @@ fn duration_cell(backlog: &Backlog, duration_seconds: Option<u64>) -> String {
     }
 }
 
-/// Returns `(key, text)` for each pause, wait and warning of the backlogs. The key omits changing numbers, so that `calls
-/// watch` can print each note only once.
-pub fn notes(backlogs: &[Backlog]) -> impl Iterator<Item = (String, String)> {
+/// A message that is printed only once while a command shows its progress.
+pub struct Note {
+    /// Identifies the message. Unlike the text, it has no changing numbers.
+    pub key: String,
+    pub text: String,
+}
+
+/// One note for each pause, wait and warning of the backlogs.
+pub fn notes(backlogs: &[Backlog]) -> impl Iterator<Item = Note> {
     let mut notes = Vec::new();
     for backlog in backlogs {
         let name = format!("{} for {}", backlog.resource, backlog.consumer);
         if let Some(pause) = &backlog.pause {
-            notes.push((format!("{name} {}", pause.reason), format!("paused: {name}: {}", pause.message)));
+            notes.push(Note {
+                key: format!("{name} {}", pause.reason),
+                text: format!("paused: {name}: {}", pause.message),
+            });
         }
         if let Some(cause) = &backlog.waits_for {
-            notes.push((format!("{name} waits"), format!("waiting: {name}: {cause}")));
+            notes.push(Note { key: format!("{name} waits"), text: format!("waiting: {name}: {cause}") });
         }
         if let Some(warning) = &backlog.warning {
-            notes.push((name.clone(), format!("warning: {name}: {warning}")));
+            notes.push(Note { key: name.clone(), text: format!("warning: {name}: {warning}") });
         }
     }
     notes.into_iter()
@@ -164,6 +173,37 @@ fn result(Summary { call, forecast }: &Summary) -> String {
             (None, Some(wait)) => format!("expected in {}", seconds(wait)),
         },
     }
+}
+
+/// Describes a change, as in `retried 3 calls`, and the calls that it has left out.
+pub fn changes(changed: &Changed, past_tense: &str) -> String {
+    let mut text = format!("{past_tense} {}", format_calls(changed.calls));
+    if changed.partly_performed > 0 {
+        let calls = format_calls(changed.partly_performed);
+        text += &format!(
+            "\nleft out {calls} that the vendor has partly performed; only a retry by id repeats such a call"
+        );
+    }
+    if changed.superseded > 0 {
+        let calls = format_calls(changed.superseded);
+        text += &format!(
+            "\nleft out {calls} that a later row or run of an import has superseded; import such rows again instead"
+        );
+    }
+    if changed.in_flight > 0 {
+        text += &format!(
+            "\n{} in flight can still finish, but will not be sent again",
+            format_calls(changed.in_flight)
+        );
+    }
+    if changed.resumed_refreshes {
+        text += "\nresumed the refreshes of OAuth grants";
+    }
+    text
+}
+
+fn format_calls(calls: u64) -> String {
+    if calls == 1 { "1 call".to_owned() } else { format!("{} calls", thousands(calls)) }
 }
 
 fn shorten(text: &str) -> String {

@@ -16,7 +16,7 @@ use tollgate_proxy_api::backlogs::{Backlog, Backlogs};
 
 use super::{
     client::{Document, ProxyClient},
-    text,
+    text::{self, Note},
 };
 use crate::{Code, Failure, Output, print};
 
@@ -35,8 +35,8 @@ pub async fn run(proxy: &ProxyClient, query: &[(&str, String)], output: Output) 
     let mut document: Document<Backlogs> = proxy.get("/backlogs", query).await?;
     while sum(&document.typed.backlogs, Backlog::open) > 0 {
         let backlogs = &document.typed.backlogs;
-        screen.note(text::notes(backlogs))?;
-        screen.progress(&progress(backlogs, sum(backlogs, |backlog| backlog.finished)))?;
+        screen.print_new_notes(text::notes(backlogs))?;
+        screen.show_progress(&progress(backlogs, sum(backlogs, |backlog| backlog.finished)))?;
         sleep(POLL_EVERY).await;
         document = screen.retry_while_unavailable(async || proxy.get("/backlogs", query).await).await?;
     }
@@ -131,35 +131,36 @@ impl Screen {
     ) -> Result<T, Failure> {
         loop {
             match request().await {
-                Err(failure) if failure.code() == Code::Unavailable => self.wait_after(&failure).await?,
+                Err(failure) if failure.code() == Code::Unavailable => self.warn_and_pause(&failure).await?,
                 result => return result,
             }
         }
     }
 
     /// Warns of a failure once, and pauses before the next try.
-    pub async fn wait_after(&mut self, failure: &Failure) -> Result<(), Failure> {
+    pub async fn warn_and_pause(&mut self, failure: &Failure) -> Result<(), Failure> {
         // All failures share one key, so a series of them prints one warning.
         let key = String::new();
-        self.note([(key, format!("warning: {}; trying again", failure.message()))].into_iter())?;
+        let text = format!("warning: {}; trying again", failure.message());
+        self.print_new_notes([Note { key, text }].into_iter())?;
         sleep(POLL_EVERY).await;
         Ok(())
     }
 
-    /// Takes `(key, text)` pairs, and prints each text whose key was absent from the previous invocation.
-    pub fn note(&mut self, notes: impl Iterator<Item = (String, String)>) -> Result<(), Failure> {
+    /// Prints each note whose key was absent from the previous invocation.
+    pub fn print_new_notes(&mut self, notes: impl Iterator<Item = Note>) -> Result<(), Failure> {
         let previous_keys = std::mem::take(&mut self.note_keys);
-        for (key, note) in notes {
+        for Note { key, text } in notes {
             if !previous_keys.contains(&key) && self.output == Output::Human {
                 self.erase();
-                print(&note)?;
+                print(&text)?;
             }
             self.note_keys.insert(key);
         }
         Ok(())
     }
 
-    pub fn progress(&mut self, line: &str) -> Result<(), Failure> {
+    pub fn show_progress(&mut self, line: &str) -> Result<(), Failure> {
         if self.output == Output::Json {
             return Ok(());
         }

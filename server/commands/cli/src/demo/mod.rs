@@ -14,7 +14,11 @@ use tokio::signal::unix::SignalKind;
 use tollgate_client::Client;
 use tollgate_demo::{Comparison, Error, Plan, compare};
 
-use super::dev::{Layout, Node, fail_on_first_exit, listen, prepare, stop, wait_until_ready};
+use super::dev::{
+    Layout,
+    lifecycle::{self, EarlierData, fail_on_first_exit, wait_until_ready},
+    listen,
+};
 use crate::{Failure, Output};
 
 #[derive(Debug, clap::Args)]
@@ -36,9 +40,7 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
     let mut terminate = listen(SignalKind::terminate())?;
     let directory = env::temp_dir().join(format!("tollgate-demo-{}", process::id()));
     let layout = Layout { directory, base_port: args.base_port, presets: Vec::new(), tls: false };
-    let deletes_earlier_run = true;
-    prepare(&layout, deletes_earlier_run)?;
-    let mut nodes = layout.ids().map(|id| Node::start(&layout, id)).collect::<Result<Vec<_>, _>>()?;
+    let mut nodes = lifecycle::start(&layout, EarlierData::Delete)?;
 
     let interrupted = || Err(Failure::new("interrupted; nothing is reported"));
     let compared = tokio::select! {
@@ -47,7 +49,7 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
         _ = interrupt.recv() => interrupted(),
         _ = terminate.recv() => interrupted(),
     };
-    stop(&mut nodes).await;
+    lifecycle::stop(&mut nodes).await;
     // Ignore errors: at worst, the demo's files stay in the system's temporary directory.
     let _ = fs::remove_dir_all(&layout.directory);
     let comparison = compared?;

@@ -17,7 +17,7 @@ pub async fn create(client: &Client) -> Result<Vec<String>, Failure> {
     for sample in samples {
         names.push(sample.name.clone());
         let plan = ResourcePlan::compute(client, sample).await?;
-        match plan.create(client).await {
+        match plan.create_if_missing(client).await {
             // A conflict counts as success: an earlier attempt, whose response was lost, already created the resource.
             Ok(()) | Err(Error::Conflict { .. }) => {}
             Err(error) => return Err(error.into()),

@@ -129,7 +129,7 @@ impl Sender<'_> {
                     return Ok(ControlFlow::Break(outcome));
                 }
             } else if done < total {
-                self.screen.progress(&format!("{}  handing over", bar(done, total)))?;
+                self.screen.show_progress(&format!("{}  handing over", bar(done, total)))?;
             }
         }
         Ok(ControlFlow::Continue(()))
@@ -148,7 +148,7 @@ impl Sender<'_> {
             let calls = chunk.iter().map(|keyed| self.build_call(keyed)).collect();
             match self.rows.post(calls, HandOver { replace_failed: true, ..HandOver::default() }).await {
                 Err(failure) if failure.code() == Code::Unavailable => {
-                    self.screen.wait_after(&failure).await?
+                    self.screen.warn_and_pause(&failure).await?
                 }
                 answers => break answers?,
             }

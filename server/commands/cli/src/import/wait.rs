@@ -76,10 +76,10 @@ pub async fn for_calls(
         if open.is_empty() || (has_success && until == Until::FirstSuccess) {
             return Ok(WaitOutcome::Done);
         }
-        screen.note(notes(&backlogs))?;
+        screen.print_new_notes(notes(&backlogs))?;
         // Both counts can be too high: the backlogs may include another file's calls, and only the front of `open` is polled.
         let unfinished = open_in_backlogs.min(open.len() as u64);
-        screen.progress(&progress(&backlogs, calls.len() as u64 - unfinished))?;
+        screen.show_progress(&progress(&backlogs, calls.len() as u64 - unfinished))?;
 
         let is_paused = backlogs.iter().any(|backlog| backlog.pause.is_some());
         let has_progressed = open.len() < open_before;

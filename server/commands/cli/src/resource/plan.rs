@@ -85,7 +85,7 @@ impl ResourcePlan {
     }
 
     /// Makes the change if it creates a resource.
-    pub async fn create(&self, client: &Client) -> Result<(), Error> {
+    pub async fn create_if_missing(&self, client: &Client) -> Result<(), Error> {
         match self {
             ResourcePlan::Create(_) => self.apply(client).await,
             ResourcePlan::Update { .. } | ResourcePlan::Unchanged(_) | ResourcePlan::Delete(_) => Ok(()),

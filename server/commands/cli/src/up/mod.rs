@@ -32,7 +32,7 @@ use tollgate_server::config::{self, Config};
 use super::proxy::{disable_huge_pages, listen_for_signals};
 
 /// The default log filter. It leaves out the node's routine events, so that the base URL stays on the screen.
-pub(super) const QUIET: &str = "warn,raft_engine=error,tollgate_host=info,tollgate_cli::up::resources=info,tollgate_alerts=info,tollgate_proxy=info,tollgate_deferred=info";
+pub(super) const QUIET_LOG_FILTER: &str = "warn,raft_engine=error,tollgate_host=info,tollgate_cli::up::resources=info,tollgate_alerts=info,tollgate_proxy=info,tollgate_deferred=info";
 
 /// The first node's client port by default.
 pub(super) const DEFAULT_PORT: u16 = 7600;
@@ -80,7 +80,7 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
     let config = node_config(&args)?;
     let notifier = Notifier::new(&args.alerts).map_err(|problem| Failure::with_code(Code::Usage, problem))?;
     let mut setup = args.vendors.setup(args.flags, args.tls)?;
-    place_proxy(&mut setup.flags, args.base_port.unwrap_or(DEFAULT_PORT), &config.data_dir);
+    set_proxy_defaults(&mut setup.flags, args.base_port.unwrap_or(DEFAULT_PORT), &config.data_dir);
 
     init_logging(&setup.flags, &config)?;
     let (signals, hangup) = listen_for_signals()?;
@@ -109,10 +109,10 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
     served.and(node_stopped).map(|()| ExitCode::SUCCESS)
 }
 
-/// Starts the log that the proxy and the node share. `QUIET` replaces the node's default filter.
+/// Starts the log that the proxy and the node share. `QUIET_LOG_FILTER` replaces the node's default filter.
 fn init_logging(proxy_flags: &Flags, config: &Config) -> Result<(), Failure> {
     let has_default_filter = config.log.filter == "info";
-    let mut log = proxy_flags.log(if has_default_filter { QUIET } else { &config.log.filter });
+    let mut log = proxy_flags.log(if has_default_filter { QUIET_LOG_FILTER } else { &config.log.filter });
     if config.log.format == LogFormat::Json {
         log.format = LogFormat::Json;
     }
@@ -176,7 +176,7 @@ fn node_config(args: &Args) -> Result<Config, Failure> {
 
 /// Chooses the default port, cache directory and store of a proxy that runs beside its nodes. If the base port is not the
 /// default, the proxy listens on base + 5 and derives its second port, base + 7, from that. No node uses these two.
-pub(super) fn place_proxy(flags: &mut Flags, base_port: u16, data_dir: &Path) {
+pub(super) fn set_proxy_defaults(flags: &mut Flags, base_port: u16, data_dir: &Path) {
     if base_port != DEFAULT_PORT {
         flags.listen.get_or_insert(loopback(base_port + 5));
     }
