@@ -9,6 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
+    sync::atomic::Ordering::Relaxed,
 };
 
 use bytes::Bytes;
@@ -41,6 +42,8 @@ pub struct Change<'a> {
     pub attempts: Option<i64>,
     /// Whether this transaction has changed the store's key.
     pub has_rotated: bool,
+    /// The id of the last tenant that was checked for an old key. The writer keeps it only if this transaction commits.
+    pub last_resealed_tenant: i64,
     /// The changes to each line's counts that are not written yet.
     deltas: BTreeMap<LineId, LineDelta>,
     /// The chains that may have lost their first call.
@@ -55,6 +58,7 @@ impl<'a> Change<'a> {
             now,
             attempts: None,
             has_rotated: false,
+            last_resealed_tenant: shared.last_resealed_tenant.load(Relaxed),
             deltas: BTreeMap::new(),
             chains_to_unblock: BTreeSet::new(),
         }

@@ -7,10 +7,7 @@
 //! OAuth tokens are encrypted with the new key at their next refresh. The secrets of tenants are re-encrypted ("resealed") in
 //! batches.
 
-use std::{
-    mem,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{mem, sync::Arc};
 
 use tracing::info;
 
@@ -79,17 +76,17 @@ pub fn load(database: &mut dyn Database, shared: &Shared) -> Result<bool> {
 ///
 /// Proxies only start to use the new key in a later transaction, because the transaction that stores it may still fail.
 pub fn rotate(change: &mut Change<'_>) -> Result<()> {
-    let database = &mut *change.database;
     let shared = change.shared;
     let new_key = &shared.settings.key;
     let is_pending = shared.keyring.read().is_rotation_pending;
     if !is_pending {
-        return reseal_tenants(database, shared);
+        return reseal_tenants(change);
     }
     // An earlier heartbeat of this transaction has switched the key. Do not load that key before it is committed.
     if change.has_rotated {
         return Ok(());
     }
+    let database = &mut *change.database;
     // Another proxy may have rotated the key since this proxy last loaded it.
     let is_still_pending = load(database, shared)?;
     if !is_still_pending {
@@ -113,10 +110,12 @@ pub fn rotate(change: &mut Change<'_>) -> Result<()> {
 }
 
 /// Encrypts some tenants again that still have an earlier key. Each run of a proxy goes through all tenants once.
-fn reseal_tenants(database: &mut dyn Database, shared: &Shared) -> Result<()> {
+fn reseal_tenants(change: &mut Change<'_>) -> Result<()> {
+    let database = &mut *change.database;
+    let shared = change.shared;
     let all_keys = shared.key();
     let new_key = &shared.settings.key;
-    let last_checked_id = shared.last_resealed_tenant.load(Relaxed);
+    let last_checked_id = change.last_resealed_tenant;
     let was_never_rotated = all_keys.material().for_parts.len() == 1;
     if was_never_rotated || last_checked_id == ALL_CHECKED {
         return Ok(());
@@ -136,6 +135,6 @@ fn reseal_tenants(database: &mut dyn Database, shared: &Shared) -> Result<()> {
         }
         last_id = id;
     }
-    shared.last_resealed_tenant.store(last_id, Relaxed);
+    change.last_resealed_tenant = last_id;
     Ok(())
 }

@@ -312,6 +312,7 @@ impl Session {
             change.apply_side_effects()?;
         }
         let attempts = change.attempts;
+        let last_resealed_tenant = change.last_resealed_tenant;
         // Make the commit fail if the database has lost this proxy's previous commit. A new server was checked above, so 0 skips
         // that.
         let required_commit = if is_new_server { 0 } else { self.last_commit.number };
@@ -320,6 +321,7 @@ impl Session {
 
         // Remember the transaction only after its commit.
         shared.id.store(store_id, Relaxed);
+        shared.last_resealed_tenant.store(last_resealed_tenant, Relaxed);
         self.last_commit = LastCommit { number: self.transaction_number, identity };
         // With SQLite, also keep the count of attempts outside the database, to notice if an older copy replaces it.
         if let Some((file, attempts)) = database.as_sqlite().zip(attempts) {

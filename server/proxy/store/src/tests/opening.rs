@@ -6,11 +6,12 @@
 use std::fs;
 
 use super::*;
-use crate::{schema::migrate, sql::Database};
+use crate::{cipher::Part, schema::migrate, sql::Database};
 
 on_both_databases!(
     each_migration_runs_once_and_a_newer_schema_is_refused,
     a_reopened_store_keeps_its_id_and_refuses_another_encryption_key,
+    a_failed_commit_leaves_no_tenant_with_the_old_key,
     the_database_supplies_the_time_in_unix_milliseconds,
     a_restored_copy_sends_nothing_until_it_is_resumed,
     a_store_that_starts_paused_does_not_pause_again_when_it_reconnects,
@@ -43,6 +44,29 @@ async fn a_reopened_store_keeps_its_id_and_refuses_another_encryption_key(databa
     let refusal = database.open_with(settings).await.err();
     assert!(matches!(refusal, Some(Error::Misconfigured(message)) if message.contains("another key")));
     assert_eq!(database.open().await.id(), id);
+}
+
+async fn a_failed_commit_leaves_no_tenant_with_the_old_key(database: &TestDatabase) {
+    let store = database.open().await;
+    store.change_tenant("crm/acme".to_owned(), "secret".into(), false).await.unwrap();
+    database.close(store);
+
+    // Opening the store rotates its key, and the next heartbeat loads the new key.
+    let new_key = Key::from_secret(&Key::new_secret()).unwrap();
+    let old_key = Some(database.settings().key);
+    let settings = Settings { key: new_key.clone(), old_key, ..database.settings() };
+    let store = database.open_with(settings).await.unwrap();
+    store.heartbeat().await.unwrap();
+
+    // The first re-encryption is rolled back.
+    with_failed_commit(&store, store.heartbeat()).await.unwrap_err();
+    store.heartbeat().await.unwrap();
+
+    let select = "SELECT id, secrets FROM tollgate_tenants";
+    let mut row =
+        store.reader.read(move |connection, _| connection.query_one(select, Vec::new())).await.unwrap();
+    let id = row.integer();
+    assert_eq!(new_key.open(id, Part::Tenant, &row.bytes()).unwrap(), "secret");
 }
 
 /// This is the only test with a real clock. Its margin of a day is enough to notice a wrong unit.
