@@ -215,7 +215,7 @@ impl Rows<'_> {
     pub async fn results_without_bodies(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
         let mut states = Vec::new();
         while states.len() < ids.len() {
-            for result in self.results(&ids[states.len()..]).await? {
+            for result in self.first_page_of_results(&ids[states.len()..]).await? {
                 states.push(result.map(|result| CallResult { body: String::new(), ..result }));
             }
         }
