@@ -79,6 +79,8 @@ scripts! {
     a_remaining_quota_is_compared_with_our_count_at_the_time_of_the_call
     a_lowered_tolerance_applies_only_to_new_calls
     a_window_stays_open_longer_if_its_first_call_may_not_have_arrived
+    an_extra_cost_gives_a_window_its_gap
+    an_extra_cost_gave_a_window_no_gap_in_log_version_5
     a_call_counts_against_a_window_from_its_reported_arrival_time
     an_answered_call_counts_against_a_window_for_one_period_after_its_response
     calls_of_slow_clients_count_from_their_end

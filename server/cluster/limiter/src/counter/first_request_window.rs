@@ -178,6 +178,13 @@ impl FirstRequestWindowCounter {
         }
     }
 
+    /// Updates the recorded fullness after `debit_extra`. A closed window is left alone, because a gap would reopen it.
+    pub(super) fn note_extra_use(&mut self, params: Params<'_>, now: ClusterTime) {
+        if self.is_open(params, now) {
+            self.update_fullness(params);
+        }
+    }
+
     fn fullness(&self, params: Params<'_>) -> Fullness {
         if self.used <= u128::from(params.window.amount / 2) {
             Fullness::AtMostHalfFull
@@ -356,6 +363,7 @@ impl Counter for FirstRequestWindowCounter {
             return self.debit(params, extra, now);
         };
         if window == self.opened_at {
+            // `note_extra_use` updates the fullness, under the log versions that do so.
             self.used += u128::from(extra);
         }
         position

@@ -66,6 +66,7 @@ impl RateCounter {
         if matches!(params.kind, LimitKind::FixedWindow(_)) {
             let amount = debit.amount.saturating_add(extra);
             self.correct(params, &mut debit, amount, now);
+            self.note_extra_use(params, now);
             return debit;
         }
         // Otherwise replace the debit with a new one, which stays refundable as a whole.

@@ -152,6 +152,16 @@ impl RateCounter {
         debit.amount = amount;
     }
 
+    /// Call this after [`correct`](Self::correct) has raised a debit. If a window that opens with the first request is now more
+    /// than half full, it stops granting around its end. This is a separate step because log versions before 6 omit it.
+    pub(crate) fn note_extra_use(&mut self, params: CounterParams, now: Stamp) {
+        if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) =
+            (self, KindParams::of(params))
+        {
+            counter.note_extra_use(kind_params, now.cluster);
+        }
+    }
+
     /// Refunds the debit of a call that was never made, except for any part that has since expired or been refilled. Call it at
     /// most once per debit.
     ///

@@ -194,7 +194,7 @@ impl Limiter {
         let Some(debits) = self.permits.debits_mut(id) else { return };
         let Some(state) = self.resources.get_mut(&report.resource) else { return };
         let memory_before = state.counter_memory();
-        settle::on_report(state, debits, &report.answer, self.now);
+        settle::on_report(state, debits, &report.answer, self.log_version, self.now);
         self.counter_bytes.change(memory_before, state.counter_memory());
     }
 }

@@ -16,6 +16,9 @@ use crate::{
     state::{Counters, Debited, LimitState, Permit, ResourceState, counter_params_of},
 };
 
+/// A cost that is corrected upwards can make a first-request window more than half full, so that it grants nothing around its end.
+const EXTRA_COSTS_FILL_WINDOWS: LogVersion = LogVersion(6);
+
 /// The costs in a vendor's response that may correct a permit's debits.
 struct VendorCosts<'a> {
     /// The call's plain cost.
@@ -60,7 +63,7 @@ pub(crate) fn on_release(
     for debited in &mut permit.debits {
         let Some(limit_index) = state.position(debited.limit) else { continue };
         if release.outcome == CallOutcome::NotSent {
-            correct_debit(state, limit_index, debited, Settlement::NotSent, now);
+            correct_debit(state, limit_index, debited, Settlement::NotSent, log_version, now);
             continue;
         }
 
@@ -71,7 +74,7 @@ pub(crate) fn on_release(
             None => release.cost,
         };
         if let Some(amount) = from_caller {
-            correct_debit(state, limit_index, debited, Settlement::Used(amount), now);
+            correct_debit(state, limit_index, debited, Settlement::Used(amount), log_version, now);
             continue;
         }
 
@@ -84,7 +87,7 @@ pub(crate) fn on_release(
             && (may_refund || stated > debited.debit.amount())
             && let Some(amount) = accept_vendor_cost(state, limit_index, debited, stated, now)
         {
-            correct_debit(state, limit_index, debited, Settlement::Used(amount), now);
+            correct_debit(state, limit_index, debited, Settlement::Used(amount), log_version, now);
         }
     }
     if release.outcome != CallOutcome::NotSent {
@@ -97,6 +100,7 @@ pub(crate) fn on_report(
     state: &mut ResourceState,
     debits: &mut [Debited],
     answer: &VendorAnswer,
+    log_version: LogVersion,
     now: Stamp,
 ) {
     for debited in debits {
@@ -105,7 +109,7 @@ pub(crate) fn on_report(
             && let Some(&stated) = answer.amounts.get(dimension)
             && let Some(amount) = accept_vendor_cost(state, limit_index, debited, stated, now)
         {
-            correct_debit(state, limit_index, debited, Settlement::Used(amount), now);
+            correct_debit(state, limit_index, debited, Settlement::Used(amount), log_version, now);
         }
     }
 }
@@ -116,15 +120,21 @@ fn correct_debit(
     limit_index: usize,
     debited: &mut Debited,
     settlement: Settlement,
+    log_version: LogVersion,
     now: Stamp,
 ) {
     let ResourceState { definition, limits, .. } = state;
-    limits[limit_index].settle(
-        counter_params_of(definition, &definition.limits[limit_index]),
-        debited,
-        settlement,
-        now,
-    );
+    let params = counter_params_of(definition, &definition.limits[limit_index]);
+    let amount_before = debited.debit.amount();
+    limits[limit_index].settle(params, debited, settlement, now);
+
+    if log_version >= EXTRA_COSTS_FILL_WINDOWS
+        && debited.debit.amount() > amount_before
+        && let Counters::Rate(counters) = &mut limits[limit_index].counters
+        && let Some(counter) = counters.get_mut(&debited.scope_value)
+    {
+        counter.note_extra_use(params, now);
+    }
 }
 
 /// The position of the enforced limit with the longest period, among those without a dimension that the permit has debited.
