@@ -37,7 +37,7 @@ pub async fn accept(
     let response = match deferred.store.accept(to_store).await.map_err(not_stored)? {
         Acceptance::Stored(id, position) => {
             deferred.wake(position.line.id);
-            let forecast = deferred.forecast(&position, definition);
+            let forecast = deferred.forecast_for_position(&position, definition);
             api::receipt(deferred, id, State::Waiting, &forecast)
         }
         Acceptance::Duplicate(earlier) if earlier.difference.is_some() => return Err(key_reused(&earlier)),
@@ -51,7 +51,7 @@ pub async fn accept(
             let record = record.ok_or_else(|| {
                 Refusal::unavailable(Reason::StoreUnavailable, "the earlier call has just expired")
             })?;
-            let mut forecast = deferred.forecast_of(&record, definition);
+            let mut forecast = deferred.forecast_for_record(&record, definition);
             if record.state.is_dead() || record.state == State::Cancelled {
                 let state = record.state.name();
                 forecast.warning = Some(format!(

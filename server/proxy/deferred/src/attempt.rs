@@ -27,7 +27,7 @@ pub async fn run(replayer: Replayer) {
 
     let progress = match loaded {
         Ok(calls) => send(&replayer, calls).await,
-        Err(error) => Progress::Paused(replayer.retry_policy().pause_for(&store_error(error))),
+        Err(error) => Progress::Paused(replayer.retry_policy().pause_after_refusal(&store_error(error))),
     };
     // Ignore a closed channel, because the line's task may have ended.
     let _ = replayer.progress.send((call.id, progress));

@@ -1,7 +1,7 @@
 //! Computes statistics about deferred calls for `/_calls/backlogs`, the metrics, the log and the proxy's reports to the cluster.
 //!
-//! `keep_snapshot` periodically reads all lines from the store, and `sum` adds them up into a `Backlog` for each resource. Metrics
-//! and reports use the resulting `Snapshot`, so they never wait for the store.
+//! `keep_refreshing_snapshot` periodically reads all lines from the store, and `sum` adds them up into a `Backlog` for each resource.
+//! Metrics and reports use the resulting `Snapshot`, so they never wait for the store.
 //!
 //! A *line* is a queue of deferred calls that wait for the same limits. A *dead letter* is a call that has ended in the state
 //! `failed` or `unknown`. A *long limit* has a period of at least five minutes, such as a daily quota.
@@ -19,7 +19,7 @@ use tollgate_definitions::text::plain_text;
 use tollgate_presentation::text::thousands;
 use tollgate_proxy::{Proxy, Reason, Upstreams, toolkit::Context};
 use tollgate_proxy_api::Problem;
-use tollgate_store::{Counts, Line, LineId, Millis, Record, State};
+use tollgate_store::{Counts, Line, LineId, Record, State};
 use tracing::{debug, warn};
 
 use crate::{
@@ -133,19 +133,18 @@ impl Backlog {
     }
 }
 
-/// Sums the lines by the key from `group`, which returns `None` for lines to leave out. Each line comes with the time at which
-/// its oldest unfinished call was accepted.
+/// Sums the lines by the key from `group`, which returns `None` for lines to leave out. The lines come from `Store::lines`.
 pub fn sum<K: Ord>(
     deferred: &Deferred,
-    lines: &[(Line, Option<Millis>)],
+    lines: &[Line],
     upstreams: &Upstreams,
     group: impl Fn(&Line) -> Option<K>,
 ) -> BTreeMap<K, Backlog> {
-    let competitors = CompetingLines::new(lines.iter().map(|(line, _)| line));
+    let competitors = CompetingLines::new(lines.iter());
     let mut backlogs = BTreeMap::<K, Backlog>::new();
-    let by_id: HashMap<_, _> = lines.iter().map(|(line, _)| (line.id, line)).collect();
+    let by_id: HashMap<_, _> = lines.iter().map(|line| (line.id, line)).collect();
     let now = deferred.store.now();
-    for (line, oldest) in lines {
+    for line in lines {
         let Some(key) = group(line) else { continue };
         let backlog = backlogs.entry(key).or_default();
         let open = line.counts.open();
@@ -153,13 +152,15 @@ pub fn sum<K: Ord>(
         if open == 0 {
             continue;
         }
-        let age = Duration::from_millis(oldest.map_or(0, |accepted_at| now - accepted_at).max(0) as u64);
+        let age = Duration::from_millis(
+            line.oldest_accepted_at.map_or(0, |accepted_at| now - accepted_at).max(0) as u64,
+        );
         backlog.oldest_age = backlog.oldest_age.max(age);
 
         // Estimate when the line will be empty, from the forecast for its last call.
         let definition = upstreams.definition_of(&line.labels);
         let calls_ahead = open - 1;
-        let forecast = deferred.forecast_in(line, calls_ahead, &competitors, definition.as_deref());
+        let forecast = deferred.forecast_within_line(line, calls_ahead, &competitors, definition.as_deref());
         // The calls may have to wait for earlier writes in another line.
         let blocking_line = line.blocker.and_then(|id| by_id.get(&id).copied());
         let mut forecast = forecast.blocked_by(blocking_line);
@@ -186,10 +187,10 @@ fn upstream_resource(upstreams: &Upstreams, line: &Line) -> String {
 }
 
 /// The resources that have a backlog and a long limit. The largest backlog comes first.
-fn with_long_limits(lines: &[(Line, Option<Millis>)], upstreams: &Upstreams) -> Vec<String> {
+fn with_long_limits(lines: &[Line], upstreams: &Upstreams) -> Vec<String> {
     let mut open_by_resource = HashMap::<String, u64>::new();
     let mut resources = Vec::new();
-    for (line, _) in lines {
+    for line in lines {
         let open = line.counts.open();
         *open_by_resource.entry(line.labels.resource.clone()).or_default() += open;
         if open > 0
@@ -206,7 +207,7 @@ fn with_long_limits(lines: &[(Line, Option<Millis>)], upstreams: &Upstreams) -> 
 
 impl Deferred {
     /// Refreshes the snapshot periodically. Never returns.
-    pub(crate) async fn keep_snapshot(&self, proxy: &Proxy) {
+    pub(crate) async fn keep_refreshing_snapshot(&self, proxy: &Proxy) {
         loop {
             let began = Instant::now();
             self.refresh_snapshot(proxy).await;
@@ -251,7 +252,7 @@ impl Deferred {
             backlogs,
             dead_letters,
             imports,
-            competitors: CompetingLines::new(lines.iter().map(|(line, _)| line)),
+            competitors: CompetingLines::new(lines.iter()),
             with_long_limits: with_long_limits(&lines, upstreams),
             used_share: self.store.used_share().await?,
             pending_callbacks: self.store.pending_callbacks().await?,
@@ -285,7 +286,7 @@ impl Deferred {
     /// Keeps warnings from naming a rate-limited call that has finished. This proxy is not notified if an operator cancels such a
     /// call or another proxy finishes it, so this checks the store.
     async fn forget_finished_rate_limited_calls(&self) -> tollgate_store::Result<()> {
-        let histories: Vec<_> = self.history.lock().values().cloned().collect();
+        let histories: Vec<_> = self.histories.lock().values().cloned().collect();
         for history in histories {
             // A warning names either the oldest rate-limited call that blocks later writes, or the oldest of all.
             let blocker = history.lock().throttled_calls.blocker(Instant::now());

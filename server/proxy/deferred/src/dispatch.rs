@@ -34,7 +34,7 @@ const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 
 impl Deferred {
     /// Runs all background loops, which send the deferred calls, deliver callbacks and erase expired calls.
-    pub async fn send_all(self: Arc<Deferred>, proxy: Arc<Proxy>) {
+    pub async fn run_background_work(self: Arc<Deferred>, proxy: Arc<Proxy>) {
         let work = async {
             tokio::join!(
                 claim_lines(&proxy, &self),
@@ -42,18 +42,18 @@ impl Deferred {
                 keep_reloading_callback_secret(&self),
                 erase_expired(&self),
                 grants::follow(&self.store, &proxy.context),
-                self.keep_usage(&proxy.context.client)
+                self.keep_polling_usage(&proxy.context.client)
             )
         };
         // Keep sending heartbeats during shutdown. Otherwise other proxies would consider this proxy dead, and take over its
         // calls and OAuth refreshes in flight.
         let work_during_shutdown =
-            async { tokio::join!(keep_alive(&self), self.keep_tenants(&proxy.context)) };
+            async { tokio::join!(keep_alive(&self), self.keep_polling_tenants(&proxy.context)) };
         // A shutdown first calls `stop`, which cancels `stopping`, and later `leave`, which cancels `leaving`.
         tokio::join!(
             self.stopping.run_until_cancelled(work),
             self.leaving.run_until_cancelled(work_during_shutdown),
-            self.keep_snapshot(&proxy)
+            self.keep_refreshing_snapshot(&proxy)
         );
     }
 
@@ -124,7 +124,7 @@ async fn keep_reloading_callback_secret(deferred: &Deferred) {
 async fn erase_expired(deferred: &Deferred) {
     loop {
         // Forget the recorded successes and failures of inactive lines, unless a line's task still uses them.
-        deferred.history.lock().retain(|_, history| {
+        deferred.histories.lock().retain(|_, history| {
             let is_used_by_task = Arc::strong_count(history) > 1;
             is_used_by_task || history.lock().is_worth_keeping(Instant::now())
         });

@@ -88,10 +88,10 @@ impl Extension for DeferralExtension {
     fn follow_response(&self, response: ReportProxyResponse) {
         let Some(deferred) = &self.0 else { return };
         for request in response.retries {
-            tokio::spawn(api::retry_reported(deferred.clone(), request));
+            tokio::spawn(api::retry_for_dashboard(deferred.clone(), request));
         }
         if !response.imports.is_empty() {
-            tokio::spawn(api::change_reported(deferred.clone(), response.imports));
+            tokio::spawn(api::change_imports_for_dashboard(deferred.clone(), response.imports));
         }
     }
 }

@@ -53,9 +53,9 @@ pub struct Forecast {
 
 impl Deferred {
     /// The forecast for a stored call in any state.
-    pub(crate) fn forecast_of(&self, record: &Record, definition: Option<&Definition>) -> Forecast {
+    pub(crate) fn forecast_for_record(&self, record: &Record, definition: Option<&Definition>) -> Forecast {
         match record.state {
-            State::Waiting | State::Blocked => self.forecast(&record.position, definition),
+            State::Waiting | State::Blocked => self.forecast_for_position(&record.position, definition),
             State::Sending => Forecast { sent_in: Some(Duration::ZERO), ..Forecast::default() },
             _ => {
                 let warning = record.outcome.as_ref().and_then(|outcome| outcome.warning.clone());
@@ -65,9 +65,14 @@ impl Deferred {
     }
 
     /// The forecast for a waiting call at `position`, which may be blocked by an earlier write in another line.
-    pub(crate) fn forecast(&self, position: &Position, definition: Option<&Definition>) -> Forecast {
+    pub(crate) fn forecast_for_position(
+        &self,
+        position: &Position,
+        definition: Option<&Definition>,
+    ) -> Forecast {
         let snapshot = self.snapshot.lock().clone();
-        let own = self.forecast_in(&position.line, position.ahead, &snapshot.competitors, definition);
+        let own =
+            self.forecast_within_line(&position.line, position.ahead, &snapshot.competitors, definition);
         own.blocked_by(position.blocker.as_ref())
     }
 
@@ -109,7 +114,7 @@ impl Deferred {
     }
 
     /// The forecast for a call that has `calls_ahead` calls before it in its line.
-    pub(crate) fn forecast_in(
+    pub(crate) fn forecast_within_line(
         &self,
         line: &Line,
         calls_ahead: u64,
@@ -128,7 +133,7 @@ impl Deferred {
         let requests_ahead = calls_ahead / batch_size;
         let own_requests = line.counts.open().div_ceil(batch_size);
         let others = competitors.load_during(line.id, &line.labels, requests_ahead);
-        let next_permit_in = Duration::from_millis((line.turn_at - self.store.now()).max(0) as u64);
+        let next_permit_in = Duration::from_millis((line.next_permit_at - self.store.now()).max(0) as u64);
         let usage = self.usage_of(&line.labels.resource);
 
         // The limits and the measured pace each give a time, and the later one counts.
@@ -166,7 +171,7 @@ impl Deferred {
 
     /// Warns if the vendor has rate-limited every remaining call of the line, and names the oldest call as an example.
     fn all_throttled_warning(&self, line: &Line) -> Option<String> {
-        let history = self.history.lock().get(&line.id)?.clone();
+        let history = self.histories.lock().get(&line.id)?.clone();
         let throttled_calls = &history.lock().throttled_calls;
         if line.counts.open() > throttled_calls.count() as u64 {
             return None;
@@ -180,7 +185,7 @@ impl Deferred {
 
     /// Warns if the vendor keeps rate-limiting a write for which later writes must wait to keep their order.
     fn blocker_warning(&self, line: &Line) -> Option<String> {
-        let history = self.history.lock().get(&line.id)?.clone();
+        let history = self.histories.lock().get(&line.id)?.clone();
         let id = history.lock().throttled_calls.blocker(Instant::now())?;
         Some(format!(
             "the vendor refuses {id} because of a limit, and later writes wait for that call to keep their order; \

@@ -46,6 +46,7 @@ mod replay;
 mod request;
 mod response;
 mod retry_policy;
+mod sent_request;
 mod tenants;
 mod throttled_calls;
 mod upstreams;
@@ -84,7 +85,7 @@ pub struct Deferred {
     /// The lines that this proxy is sending, each with a signal for new calls.
     lines: Mutex<HashMap<LineId, Arc<Notify>>>,
     /// The successes and failures of recently active lines.
-    history: Mutex<HashMap<LineId, Arc<Mutex<LineHistory>>>>,
+    histories: Mutex<HashMap<LineId, Arc<Mutex<LineHistory>>>>,
     /// Notified when a line that this proxy is not sending may have work.
     has_work: Notify,
     /// Whether this proxy sends as many lines as it can, so that they must take turns.
@@ -109,13 +110,13 @@ pub struct Deferred {
 }
 
 impl Deferred {
-    /// Creates the state and registers the store's metrics. Nothing is sent until `send_all` runs.
+    /// Creates the state and registers the store's metrics. Nothing is sent until `run_background_work` runs.
     pub fn new(store: Store, callbacks: Option<Callbacks>, registry: &mut Registry) -> Deferred {
         Deferred {
             store,
             callbacks,
             lines: Mutex::default(),
-            history: Mutex::default(),
+            histories: Mutex::default(),
             has_work: Notify::new(),
             is_at_line_limit: AtomicBool::new(false),
             sending_bytes: Semaphore::new(SENDING_BYTES),

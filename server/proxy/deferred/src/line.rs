@@ -81,13 +81,31 @@ struct LineSender<'a> {
     finished_calls: usize,
     /// The recent successes and failures of the line's calls.
     history: Arc<Mutex<LineHistory>>,
-    /// The probes that have failed since the line was claimed, and the pause that follows if no other call gets through.
-    failed_probes: Vec<CallId>,
-    pause_if_probes_fail: Option<Pause>,
+    failed_probes: FailedProbes,
     /// Whether the calls that were started last are probes.
     has_sent_probe: bool,
     /// When to look for calls again, unless something else happens first.
     next_poll: Instant,
+}
+
+/// The probes that have failed since the line was claimed, or since a call last got through.
+#[derive(Default)]
+struct FailedProbes {
+    calls: Vec<CallId>,
+    /// The pause that follows if no other call is left to probe with.
+    pause: Option<Pause>,
+}
+
+impl FailedProbes {
+    /// Adds a failed probe. Returns `Break` if the line must now pause.
+    fn record(&mut self, id: CallId, pause: Pause) -> ControlFlow<Pause> {
+        self.calls.push(id);
+        if self.calls.len() >= PROBES_MAX {
+            return ControlFlow::Break(pause);
+        }
+        self.pause = Some(pause);
+        ControlFlow::Continue(())
+    }
 }
 
 /// Sends a claimed line until it is empty, paused or lost, and then releases it.
@@ -107,9 +125,8 @@ pub async fn send(proxy: Arc<Proxy>, deferred: Arc<Deferred>, line: Line, has_ne
         started_calls: HashMap::new(),
         grant_times: VecDeque::new(),
         finished_calls: 0,
-        history: deferred.history.lock().entry(id).or_default().clone(),
-        failed_probes: Vec::new(),
-        pause_if_probes_fail: None,
+        history: deferred.histories.lock().entry(id).or_default().clone(),
+        failed_probes: FailedProbes::default(),
         has_sent_probe: false,
         next_poll: Instant::now(),
     };
@@ -160,9 +177,9 @@ impl LineSender<'_> {
             let is_idle = self.waiting.is_empty() && self.in_flight.is_empty();
             if !is_idle {
                 last_busy_at = Instant::now();
-            } else if self.pause_if_probes_fail.is_some() {
+            } else if let Some(pause) = self.failed_probes.pause.take() {
                 // A probe has failed, and no other call is left to probe with.
-                return self.pause_if_probes_fail.take();
+                return Some(pause);
             }
 
             // Release the line if it is idle, or if other lines wait for their turn.
@@ -222,7 +239,7 @@ impl LineSender<'_> {
     /// may have further calls ready.
     fn spawn_requests(&mut self, ready: Vec<ReadyCall>, has_more: bool, room: usize, is_probe: bool) {
         let are_others_ready = self.started_calls.len() + ready.len() > 1;
-        let paused_for = self.problem_age();
+        let problem_age = self.problem_age();
         for mut calls in group_into_requests(ready, self.batch_size, has_more).into_iter().take(room) {
             if self.started_calls.len() >= self.in_flight_max() {
                 break;
@@ -238,11 +255,11 @@ impl LineSender<'_> {
                 rest_of_batch: calls.split_off(1),
                 line: self.line.id,
                 labels: self.line.labels.clone(),
-                is_mixed: self.line.is_mixed,
+                is_overflow_line: self.line.is_overflow_line,
                 history: self.history.clone(),
                 are_others_ready,
                 is_probe,
-                paused_for,
+                problem_age,
                 stop: self.stop.clone(),
                 progress: self.progress.clone(),
             };
@@ -292,7 +309,7 @@ impl LineSender<'_> {
             let oldest = front.iter().find(|call| history.has_failed(call.id));
             // Use it only as the first probe after a pause, and not if it was the last call to fail.
             if let Some(oldest) = oldest
-                && self.failed_probes.is_empty()
+                && self.failed_probes.calls.is_empty()
                 && history.last_failed() != Some(oldest.id)
             {
                 return Some(*oldest);
@@ -307,21 +324,21 @@ impl LineSender<'_> {
             None => Vec::new(),
         };
         calls.extend(front);
-        calls.retain(|call| !self.failed_probes.contains(&call.id));
+        calls.retain(|call| !self.failed_probes.calls.contains(&call.id));
         calls
             .into_iter()
             .min_by_key(|call| call.attempts + if call.is_repeatable { 0 } else { UNSAFE_PROBE_PENALTY })
     }
 
     /// How many more requests may ask for a permit now.
-    fn room(&mut self) -> usize {
+    fn room(&self) -> usize {
         let started = self.started_calls.len();
         if self.is_probing() {
             // Probes go one at a time.
             return usize::from(started == 0);
         }
-        self.grant_times.retain(|granted_at| granted_at.elapsed() < GRANT_WINDOW);
-        let waiting_max = (self.grant_times.len() + 1).clamp(WAITING_MIN, WAITING_MAX);
+        let recent_grants = self.grant_times.iter().filter(|at| at.elapsed() < GRANT_WINDOW).count();
+        let waiting_max = (recent_grants + 1).clamp(WAITING_MIN, WAITING_MAX);
         let room_to_wait = waiting_max.saturating_sub(self.waiting.len());
         let room_in_flight = self.in_flight_max().saturating_sub(started);
         room_to_wait.min(room_in_flight)
@@ -363,11 +380,7 @@ impl LineSender<'_> {
                 return ControlFlow::Break(Pause { lasts: Duration::ZERO, ..pause });
             }
             Progress::NeedsProbes(pause) => {
-                self.failed_probes.push(id);
-                if self.failed_probes.len() >= PROBES_MAX {
-                    return ControlFlow::Break(pause);
-                }
-                self.pause_if_probes_fail = Some(pause);
+                self.failed_probes.record(id, pause)?;
                 false
             }
             Progress::Paused(pause) => return ControlFlow::Break(pause),
@@ -380,8 +393,7 @@ impl LineSender<'_> {
 
     /// Ends the probing and the line's problem, because a call has got through.
     async fn clear_problem(&mut self) {
-        self.failed_probes.clear();
-        self.pause_if_probes_fail = None;
+        self.failed_probes = FailedProbes::default();
         // If the store fails, the next call that gets through tries again.
         if self.line.problem.is_empty() || self.deferred.store.clear_problem(self.line.id).await.is_err() {
             return;

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, header};
 use tokio::time::Instant;
 use tollgate_proxy::{Refusal, toolkit::Call};
-use tollgate_store::{Attempt, Head, LoadedCall, Outcome, Pause, State};
+use tollgate_store::{Attempt, Head, LoadedCall, LoadedRequest, Outcome, Pause, State};
 use tollgate_vendors::route::merge::{Batch, MergeRule, Part};
 use tracing::warn;
 
@@ -22,16 +22,19 @@ use crate::{
     batch_plan::find_rule,
     pauses::UNACCOUNTED,
     progress::Progress,
-    replay::{Replayer, SentRequest},
+    replay::Replayer,
     request::to_pairs,
     retry_policy::{Decision, NextState},
+    sent_request::SentRequest,
 };
 
 /// Sends `first` in one batch with as many of the `others` as fit. The rest keep waiting. If no batch can be built,
 /// `replayer.replay` sends `first` alone.
 pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCall>) -> Progress {
     // The first call decides the rule for merging. If any step fails, that call is sent alone and reports its own error.
-    let Ok((head, body, token)) = first.request.clone() else { return replayer.replay(first).await };
+    let Ok(LoadedRequest { head, body, token }) = first.request.clone() else {
+        return replayer.replay(first).await;
+    };
     let Ok((single, log_entry)) = Box::pin(replayer.admit(first.request.clone())).await else {
         return replayer.replay(first).await;
     };
@@ -49,7 +52,8 @@ pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCa
 
     let head = Head { method: rule.into.method.to_string(), uri, ..head };
     let mut journal = replayer.journal(first.attempt, rest_of_batch);
-    let sent = replayer.send(Ok((head, batch.body().into(), token)), &mut journal).await;
+    let sent =
+        replayer.send(Ok(LoadedRequest { head, body: batch.body().into(), token }), &mut journal).await;
     let sent_at = journal.sent_at;
     let members = journal.attempts().collect();
     match sent {
@@ -63,7 +67,7 @@ fn fill_batch(batch: &mut Batch<'_>, rule: &MergeRule, candidates: Vec<LoadedCal
     let mut added = Vec::new();
     for LoadedCall { attempt, request } in candidates {
         // A damaged call keeps waiting. It becomes a dead letter once it is the first call of a request.
-        let Ok((head, body, _)) = request else { continue };
+        let Ok(LoadedRequest { head, body, .. }) = request else { continue };
         if let Ok(method) = head.method.parse()
             && let Some(item) = rule.item(&method, head.target.trim_end_matches('?'), &body)
             && batch.add(item)
@@ -125,7 +129,7 @@ async fn store_results(
 ) -> Progress {
     let classified = sent.classified();
     let verdict = classified.judgement.verdict;
-    let pause = replayer.retry_policy().pause_after(&classified);
+    let pause = replayer.retry_policy().pause_after_attempt(&classified);
     let batch_attempt = BatchAttempt {
         verdict,
         is_success: sent.is_success(),

@@ -48,15 +48,15 @@ pub async fn new_call(
     };
     Ok(NewCall {
         body,
-        lane: lane(call, batch_plan.as_ref(), hash_key),
+        partition: partition(call, batch_plan.as_ref(), hash_key),
         idempotency_scope: idempotency_scope(call),
         credential_hash: credential_hash_without_subject(call),
         // Only `POST /_calls` sets the next three fields, for imports that run again.
         replaces_failed: false,
         takes_key_from: None,
         overwrites: false,
-        callback_server: deferral.callback_server.clone(),
-        callback_path: deferral.callback_path.clone(),
+        callback_server: deferral.callback.as_ref().map(|callback| callback.server.clone()),
+        callback_path: deferral.callback.as_ref().map_or_else(String::new, |callback| callback.path.clone()),
         demand,
         batch: batch_plan.map(|batch_plan| batch_plan.batch),
         chain: deferral.chain(call, &labels, hash_key),
@@ -112,10 +112,10 @@ fn line_labels(call: &Call) -> Result<LineLabels, Refusal> {
     })
 }
 
-/// Computes the call's *lane*, a hash by which the store splits calls into separate queues (lines), so that a stuck call does not
+/// Computes the hash by which the store splits calls into separate queues (lines), so that a stuck call does not
 /// delay unrelated calls. It covers the values that select a limit, the vendor credential, the Tollgate token and the batch
 /// endpoint.
-fn lane(call: &Call, batch_plan: Option<&BatchPlan>, hash_key: &Key) -> i64 {
+fn partition(call: &Call, batch_plan: Option<&BatchPlan>, hash_key: &Key) -> i64 {
     let labels = &call.params.labels;
     let credential = call.own_credential().unwrap_or_default();
     let mut values = vec![

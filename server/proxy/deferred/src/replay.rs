@@ -5,21 +5,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::{
     sync::mpsc::UnboundedSender,
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
-use tollgate_net::http_client::full;
 use tollgate_proxy::{
     Proxy, Reason, Refusal,
-    toolkit::{AccessLogEntry, AttemptResult, BackgroundWait, Call, Failure, admit, attempt_once, conclude},
+    toolkit::{AccessLogEntry, AttemptResult, BackgroundWait, Call, admit, attempt_once},
 };
-use tollgate_store::{Attempt, CallId, Error, Head, LineId, LineLabels, LoadedCall, Outcome, ReadyCall};
-use tollgate_vendors::verdict::{Cause, Judgement, Performed, Verdict, warning as error_excerpt};
+use tollgate_store::{
+    Attempt, CallId, Error, LineId, LineLabels, LoadedCall, LoadedRequest, Outcome, ReadyCall,
+};
+use tollgate_vendors::verdict::{Cause, Performed};
 
 use crate::{
     Deferred,
@@ -28,7 +28,8 @@ use crate::{
     progress::Progress,
     request,
     response::BufferedResponse,
-    retry_policy::{ClassifiedAttempt, NextState, RetryPolicy},
+    retry_policy::{NextState, RetryPolicy},
+    sent_request::{SentRequest, refusal_outcome},
     store_error,
     upstreams::LineUpstreams,
 };
@@ -43,9 +44,6 @@ const TIME_TO_PERMIT_MAX: Duration = Duration::from_secs(12);
 
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A stored request, its body and the secret of its token.
-type StoredRequest = Result<(Head, Bytes, Option<String>), Error>;
-
 /// One stored call, and what its attempt needs to know about its line.
 pub struct Replayer {
     pub proxy: Arc<Proxy>,
@@ -56,7 +54,7 @@ pub struct Replayer {
     pub line: LineId,
     pub labels: LineLabels,
     /// Whether the line has calls of different subjects or operations.
-    pub is_mixed: bool,
+    pub is_overflow_line: bool,
     /// The recent successes and failures of the line's calls.
     pub history: Arc<Mutex<LineHistory>>,
     /// Whether other calls of the line were ready beside this one.
@@ -64,78 +62,9 @@ pub struct Replayer {
     /// The line has a problem, and this call is to test it.
     pub is_probe: bool,
     /// How long the store has known of that problem.
-    pub paused_for: Duration,
+    pub problem_age: Duration,
     pub stop: CancellationToken,
     pub progress: UnboundedSender<(CallId, Progress)>,
-}
-
-/// An attempted request with its result. `judgement` says whether the vendor has performed it, and what caused a failure.
-pub struct SentRequest<'d> {
-    call: Box<Call>,
-    log_entry: AccessLogEntry,
-    arrived: Instant,
-    failure: Option<Box<Failure>>,
-    pub judgement: Judgement,
-    /// The vendor's response, or the proxy's error if there was none.
-    pub answer: Result<BufferedResponse<'d>, Refusal>,
-}
-
-impl<'d> SentRequest<'d> {
-    pub fn classified(&self) -> ClassifiedAttempt<'_> {
-        let answer = self.answer.as_ref().map(|received| received.head.status.as_u16());
-        ClassifiedAttempt {
-            call: &self.call,
-            judgement: &self.judgement,
-            failure: self.failure.as_deref(),
-            answer,
-        }
-    }
-
-    /// Whether the response has a 2xx status.
-    pub fn is_success(&self) -> bool {
-        self.answer.as_ref().is_ok_and(|received| received.head.status.is_success())
-    }
-
-    /// Leaves the attempt out of the metrics and the access log. This is for attempts that will soon be retried.
-    pub fn discard(self) {
-        self.log_entry.discard();
-    }
-
-    /// Records the attempt in the metrics and the access log. Returns the call's result, and the response that has its body.
-    pub fn log_and_finish(self) -> (Outcome, Option<BufferedResponse<'d>>) {
-        let warning = self.warning();
-        let SentRequest { call, log_entry, arrived, judgement, answer, .. } = self;
-        let upstream = call.upstream.clone();
-        let summary = call.end();
-        // The log and the metrics need no body.
-        let without_body = match &answer {
-            Ok(received) => Ok(Response::from_parts(received.head.clone(), full(Bytes::new()))),
-            Err(refusal) => Err(refusal.clone()),
-        };
-        let (response, _) = conclude(&upstream, (without_body, summary), log_entry, arrived);
-
-        match answer {
-            Ok(mut received) => {
-                // Store the headers as a direct caller would have got them.
-                received.head = response.into_parts().0;
-                (Outcome { warning, ..received.outcome(&judgement) }, Some(received))
-            }
-            Err(refusal) => (refusal_outcome(&refusal), None),
-        }
-    }
-
-    /// Warns if a write has succeeded although its response looks like an error. The route's `success_status` turns that off.
-    fn warning(&self) -> Option<String> {
-        let received = self.answer.as_ref().ok()?;
-        let route = &self.call.params.route;
-        let is_llm_call = route.usage.is_some();
-        let is_plain_write = !self.call.only_reads() && !is_llm_call && route.success_status.is_none();
-        if !is_plain_write || !self.is_success() || self.judgement.verdict != Verdict::SUCCESS {
-            return None;
-        }
-        let excerpt = error_excerpt(self.call.upload.data().unwrap_or_default(), &received.decoded()?)?;
-        Some(format!("the response looks like an error: {excerpt}"))
-    }
 }
 
 impl Replayer {
@@ -145,10 +74,10 @@ impl Replayer {
             call: &self.call,
             line: self.line,
             labels: &self.labels,
-            is_mixed: self.is_mixed,
+            is_overflow_line: self.is_overflow_line,
             history: &self.history,
             is_probe: self.is_probe,
-            paused_for: self.paused_for,
+            problem_age: self.problem_age,
         }
     }
 
@@ -196,7 +125,7 @@ impl Replayer {
     /// Sends a stored request. The error says why the proxy has not sent it.
     pub async fn send(
         &self,
-        stored: StoredRequest,
+        stored: Result<LoadedRequest, Error>,
         journal: &mut Journal,
     ) -> Result<SentRequest<'_>, Refusal> {
         let arrived = Instant::now();
@@ -245,8 +174,11 @@ impl Replayer {
     }
 
     /// Passes a stored request through the same admission as a direct call.
-    pub async fn admit(&self, stored: StoredRequest) -> Result<(Box<Call>, AccessLogEntry), Refusal> {
-        let (head, body, token) = stored.map_err(store_error)?;
+    pub async fn admit(
+        &self,
+        stored: Result<LoadedRequest, Error>,
+    ) -> Result<(Box<Call>, AccessLogEntry), Refusal> {
+        let LoadedRequest { head, body, token } = stored.map_err(store_error)?;
         let request =
             request::restore(&head, body, token.as_deref()).ok_or_else(|| store_error(Error::Damaged))?;
         let instances = self.proxy.upstreams().of_line(&self.labels).cloned().ok_or_else(|| {
@@ -318,12 +250,4 @@ impl Replayer {
 /// Whether the store still has the call as waiting, and needs neither a new batch nor a delay for it.
 fn is_already_stored_as_waiting(attempt: &Attempt, delay: Duration) -> bool {
     !attempt.is_begun() && !attempt.has_new_batch() && delay.is_zero()
-}
-
-fn refusal_outcome(refusal: &Refusal) -> Outcome {
-    Outcome {
-        reason: refusal.reason.code().to_owned(),
-        message: refusal.message.clone(),
-        ..Outcome::default()
-    }
 }

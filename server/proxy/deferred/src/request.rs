@@ -21,15 +21,19 @@ pub struct Deferral {
     uri: Uri,
     headers: HeaderMap,
     idempotency_key: Option<String>,
-    callback: Option<String>,
-    /// The server in the URL of the callback.
-    pub(crate) callback_server: Option<String>,
-    /// The path in that URL. Empty without a callback.
-    pub(crate) callback_path: String,
+    pub(crate) callback: Option<CallbackUrl>,
     /// Whether the call may be merged into a batch.
     pub(crate) may_merge: bool,
     /// The value of `Tollgate-Order`: `path`, `none`, or the name of a group of calls that keep their order.
     order: Option<String>,
+}
+
+/// An allowed URL from `Tollgate-Callback`.
+pub(crate) struct CallbackUrl {
+    url: String,
+    /// The scheme, host and port.
+    pub server: String,
+    pub path: String,
 }
 
 impl Deferral {
@@ -57,23 +61,14 @@ impl Deferral {
         admitted.head.priority.get_or_insert(route.priority.unwrap_or(Priority::Low));
         let deferred = deferred.ok_or_else(no_store)?;
 
-        let mut callback_server = None;
-        let mut callback_path = String::new();
-        if let Some(url) = callback {
-            let (server, uri) = check_callback(deferred, url)?;
-            callback_server = Some(server);
-            callback_path = uri.path().to_owned();
-        }
-
+        let callback = callback.map(|url| check_callback(deferred, url)).transpose()?;
         let order = read_order(headers)?;
         Ok(Some(Box::new(Deferral {
             uri: request.uri.clone(),
             headers: request.headers.clone(),
             idempotency_key: short_header(headers, "Tollgate-Idempotency-Key")?
                 .or(short_header(headers, "Idempotency-Key")?),
-            callback: callback.map(str::to_owned),
-            callback_server,
-            callback_path,
+            callback,
             may_merge: merge_header.or(route.merge) == Some(true),
             order,
         })))
@@ -132,20 +127,20 @@ impl Deferral {
             is_dedicated: call.head.is_dedicated,
             endpoint: call.params.endpoint.clone(),
             idempotency_key: self.idempotency_key,
-            callback: self.callback,
+            callback: self.callback.map(|callback| callback.url),
         }
     }
 }
 
-/// Checks that a callback URL is allowed, and returns its server and the parsed URL.
-fn check_callback(deferred: &Deferred, url: &str) -> Result<(String, Uri), Refusal> {
+/// Checks that a callback URL is allowed.
+fn check_callback(deferred: &Deferred, url: &str) -> Result<CallbackUrl, Refusal> {
     let found = match &deferred.callbacks {
         Some(callbacks) => callbacks.find(url),
         None => Err("the proxy has no --callback-prefix"),
     };
     let (receiver, uri) =
         found.map_err(|problem| Refusal::invalid(format!("Tollgate-Callback: {problem}")))?;
-    Ok((receiver.server.clone(), uri))
+    Ok(CallbackUrl { url: url.to_owned(), server: receiver.server.clone(), path: uri.path().to_owned() })
 }
 
 fn read_order(headers: &HeaderMap) -> Result<Option<String>, Refusal> {

@@ -29,8 +29,8 @@ const RESUME_BEFORE_PERMIT: Duration = Duration::from_secs(5);
 /// The longest pause while the cluster is unavailable or has paused the resource.
 const CLUSTER_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The longest delay for a call in a mixed line (see `RetryPolicy::is_mixed`) after a refusal that concerns only some calls.
-const MIXED_LINE_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The longest delay for a call in an overflow line (see `is_overflow_line`) after a refusal that concerns only some calls.
+const OVERFLOW_LINE_DELAY_MAX: Duration = Duration::from_secs(600);
 
 /// The cap on a vendor's `Retry-After` that delays only one call.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
@@ -48,12 +48,12 @@ pub struct RetryPolicy<'a> {
     pub line: LineId,
     pub labels: &'a LineLabels,
     /// Whether the line has calls of different subjects or operations, which may wait for different limits.
-    pub is_mixed: bool,
+    pub is_overflow_line: bool,
     pub history: &'a Mutex<LineHistory>,
     /// Whether the call was sent to test if a failing line works again.
     pub is_probe: bool,
     /// How long the line has had its current problem.
-    pub paused_for: Duration,
+    pub problem_age: Duration,
 }
 
 /// The next state of a call, and the message for its line.
@@ -138,15 +138,15 @@ impl RetryPolicy<'_> {
             _ if refusal.concerns_only_this_call => {
                 Decision::retry(refusal.retry_after.unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
             }
-            _ if self.is_mixed && refusal.concerns_some_calls => {
-                Decision::retry(refusal.retry_after.unwrap_or(MIXED_LINE_DELAY_MAX).min(MIXED_LINE_DELAY_MAX))
-            }
+            _ if self.is_overflow_line && refusal.concerns_some_calls => Decision::retry(
+                refusal.retry_after.unwrap_or(OVERFLOW_LINE_DELAY_MAX).min(OVERFLOW_LINE_DELAY_MAX),
+            ),
             // Pause instead of failing the call, because the team can resume the line with another Tollgate token.
             Reason::Unauthenticated if was_stored_with_token => {
                 let detail = "their token was revoked or has expired; run `tollgate calls resume` with a valid token of the team";
                 Decision::requeue(Progress::Paused(Pause {
                     detail: detail.to_owned(),
-                    ..self.pause_for(refusal)
+                    ..self.pause_after_refusal(refusal)
                 }))
             }
             // These errors are in the stored call itself, so every further attempt would fail too.
@@ -158,7 +158,7 @@ impl RetryPolicy<'_> {
             // `WrongState` means that the call was cancelled, paused or taken by another proxy while it waited.
             Reason::ShuttingDown | Reason::WrongState => Decision::requeue(Progress::Inconclusive),
             // Any other cause, such as a limit or an unavailable cluster, also stops the line's other calls.
-            _ => Decision::requeue(Progress::Paused(self.pause_for(refusal))),
+            _ => Decision::requeue(Progress::Paused(self.pause_after_refusal(refusal))),
         }
     }
 
@@ -182,7 +182,7 @@ impl RetryPolicy<'_> {
         match facts.consequence(scope) {
             Consequence::Finish(state) => Decision::finish(state),
             Consequence::FinishAndPauseLine(state) => {
-                let pause = self.pause_after(classified);
+                let pause = self.pause_after_attempt(classified);
                 self.history.lock().keep_pause(&pause, Instant::now());
                 Decision { next: NextState::Finish(state), progress: Progress::Paused(pause) }
             }
@@ -191,13 +191,15 @@ impl RetryPolicy<'_> {
                 Decision::retry(classified.short_backoff(journal.attempt.earlier_attempts()))
             }
             Consequence::RetryAfterBackoff => Decision::retry(classified.backoff(journal.attempt.tries)),
-            Consequence::PauseLine => Decision::requeue(Progress::Paused(self.pause_after(classified))),
+            Consequence::PauseLine => {
+                Decision::requeue(Progress::Paused(self.pause_after_attempt(classified)))
+            }
             Consequence::ProbeWithOtherCalls => {
-                Decision::requeue(Progress::NeedsProbes(self.pause_after(classified)))
+                Decision::requeue(Progress::NeedsProbes(self.pause_after_attempt(classified)))
             }
             Consequence::StepAside { needs_repeatable } => Decision {
                 next: NextState::StepAside { needs_repeatable },
-                progress: Progress::NeedsProbes(self.pause_after(classified)),
+                progress: Progress::NeedsProbes(self.pause_after_attempt(classified)),
             },
         }
     }
@@ -255,10 +257,10 @@ impl RetryPolicy<'_> {
     }
 
     /// The pause of the line after a failed attempt.
-    pub fn pause_after(&self, classified: &ClassifiedAttempt<'_>) -> Pause {
+    pub fn pause_after_attempt(&self, classified: &ClassifiedAttempt<'_>) -> Pause {
         let status = match classified.answer {
             Ok(status) => status,
-            Err(refusal) => return self.pause_for(refusal),
+            Err(refusal) => return self.pause_after_refusal(refusal),
         };
         let (reason, problem, hint) = match classified.judgement.verdict.cause {
             Cause::Credential => (
@@ -269,11 +271,11 @@ impl RetryPolicy<'_> {
             _ => (Reason::VendorErrors, "has failed", "the calls continue when the vendor has recovered"),
         };
         let detail = format!("the vendor {problem} {} (status {status}); {hint}", self.call.id);
-        Pause { problem: reason.code(), detail, lasts: self.pause_length(), turn_in: None }
+        Pause { problem: reason.code(), detail, lasts: self.pause_length(), next_permit_in: None }
     }
 
     /// The pause of the line after the proxy has refused to send a call.
-    pub fn pause_for(&self, refusal: &Refusal) -> Pause {
+    pub fn pause_after_refusal(&self, refusal: &Refusal) -> Pause {
         let next_permit_in = if refusal.reason == Reason::RateLimited { refusal.retry_after } else { None };
         let lasts = match next_permit_in {
             Some(wait) => wait.saturating_sub(RESUME_BEFORE_PERMIT).clamp(PAUSE_MIN, PAUSE_MAX),
@@ -283,16 +285,11 @@ impl RetryPolicy<'_> {
             }
             None => self.pause_length(),
         };
-        Pause {
-            problem: refusal.reason.code(),
-            detail: refusal.message.clone(),
-            lasts,
-            turn_in: next_permit_in,
-        }
+        Pause { problem: refusal.reason.code(), detail: refusal.message.clone(), lasts, next_permit_in }
     }
 
     /// Pauses for as long as the problem has lasted, which gives an exponential backoff up to `PAUSE_MAX`.
     fn pause_length(&self) -> Duration {
-        self.paused_for.max(self.history.lock().failing_for(Instant::now())).clamp(PAUSE_MIN, PAUSE_MAX)
+        self.problem_age.max(self.history.lock().failing_for(Instant::now())).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 }

@@ -24,7 +24,7 @@ use tollgate_proxy::{
     tenants::{TenantSecrets, apply_change},
     toolkit::{Context, DECISION_TIME},
 };
-use tollgate_store::{Error, Line, Millis, NO_CREDENTIAL, TenantRow};
+use tollgate_store::{Error, Line, NO_CREDENTIAL, TenantRow, TenantWrite};
 use tracing::{debug, warn};
 
 use crate::{Deferred, line::POLL_PAUSE, store_error, upstreams::LineUpstreams};
@@ -39,31 +39,27 @@ pub const POLL_EVERY: Duration = Duration::from_millis(500);
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(25);
 
 impl Deferred {
-    /// Loads the tenants at startup. This also writes to the store, if a tenant must be suspended. The next poll retries a failure.
-    pub async fn read_tenants(&self, context: &Context) {
-        self.load_and_verify(context).await;
-    }
-
     /// Polls the store forever. The store logs its own failures.
-    pub(crate) async fn keep_tenants(&self, context: &Context) {
+    pub(crate) async fn keep_polling_tenants(&self, context: &Context) {
         loop {
             sleep(POLL_EVERY).await;
-            drop(self.update_tenants(context).await);
+            drop(self.poll_tenants(context).await);
         }
     }
 
     /// Polls the store once.
-    pub(crate) async fn update_tenants(&self, context: &Context) -> Result<(), Error> {
+    pub(crate) async fn poll_tenants(&self, context: &Context) -> Result<(), Error> {
         self.start_over_if_restored(context).await;
         // Either the store was restored, or loading has not succeeded yet.
         if context.tenants.is_incomplete() {
-            self.load_and_verify(context).await;
+            self.load_and_verify_tenants(context).await;
         }
         self.copy_new_changes(context).await
     }
 
     /// Copies the tenants, and suspends those with lost changes. The copy stays incomplete unless both steps succeed.
-    async fn load_and_verify(&self, context: &Context) {
+    /// It runs at startup, and the next poll retries a failure.
+    pub async fn load_and_verify_tenants(&self, context: &Context) {
         // Handle a pending restore first. Otherwise the next poll would load again, and refuse the tenants' calls during that time.
         self.start_over_if_restored(context).await;
         context.tenants.set_incomplete(true);
@@ -80,7 +76,7 @@ impl Deferred {
     /// If the store was restored since the last check, marks the copy as incomplete and rewinds it to version 0.
     async fn start_over_if_restored(&self, context: &Context) {
         let _reading = self.reading_tenants.lock().await;
-        if self.store.take_restore() {
+        if self.store.take_restored_flag() {
             context.tenants.start_over();
         }
     }
@@ -106,8 +102,7 @@ impl Deferred {
                 "the store has lost the last change to a tenant; connect or remove it again"
             );
             let lost = TenantSecrets { is_lost: true, ..TenantSecrets::default() };
-            let is_removal = false;
-            self.store_tenant(context, name, &lost, is_removal).await?;
+            self.store_tenant(context, name, &lost, TenantWrite::Update).await?;
         }
         Ok(())
     }
@@ -168,11 +163,11 @@ impl Deferred {
         context: &Context,
         instance: &str,
         secrets: &TenantSecrets,
-        is_removal: bool,
+        kind: TenantWrite,
     ) -> Result<i64, Refusal> {
         let bytes = serde_json::to_vec(secrets)
             .map_err(|error| Refusal::invalid(format!("the tenant cannot be stored: {error}")))?;
-        let version = match self.store.change_tenant(instance.to_owned(), bytes.into(), is_removal).await {
+        let version = match self.store.change_tenant(instance.to_owned(), bytes.into(), kind).await {
             Err(Error::Full) => {
                 return Err(Refusal::invalid(
                     "the store already has 200,000 tenants, including removed ones",
@@ -193,7 +188,7 @@ impl Deferred {
         context: &Context,
         instance: &str,
         secrets: &TenantSecrets,
-        is_removal: bool,
+        kind: TenantWrite,
     ) -> Result<i64, Refusal> {
         if context.tenants.is_incomplete() {
             return Err(Refusal::unavailable(
@@ -201,7 +196,7 @@ impl Deferred {
                 "the proxy has not been able to read the tenants yet",
             ));
         }
-        self.store_tenant(context, instance, secrets, is_removal).await
+        self.store_tenant(context, instance, secrets, kind).await
     }
 
     /// Returns when all running proxies have applied the change with this version.
@@ -225,11 +220,11 @@ impl Deferred {
         &self,
         context: &Context,
         upstreams: &Upstreams,
-        lines: &[(Line, Option<Millis>)],
+        lines: &[Line],
     ) -> Result<(), Error> {
         // The check reads files, so cache its result for tenants that have many lines.
         let mut lacks_by_tenant = HashMap::new();
-        for (line, _) in lines {
+        for line in lines {
             // Skip a line that has no unfinished calls, or is already paused for this reason.
             if line.counts.open() == 0 || line.hold == NO_CREDENTIAL {
                 continue;

@@ -77,7 +77,7 @@ impl Deferred {
 
     /// Keeps the cached usage current. Looks for new backlogs every `FIND_BACKLOGS_EVERY`, and reads each resource again after
     /// `READ_EVERY`.
-    pub(crate) async fn keep_usage(&self, client: &Client) {
+    pub(crate) async fn keep_polling_usage(&self, client: &Client) {
         let client = client.clone().with_deadline(DEADLINE);
         loop {
             sleep(FIND_BACKLOGS_EVERY).await;

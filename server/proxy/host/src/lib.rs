@@ -183,7 +183,7 @@ impl ProxyServer {
         // Read the upstreams and tenants before the first call is accepted.
         server.load(config_text).await?;
         if let Some(deferred) = &deferred {
-            deferred.read_tenants(&proxy.context).await;
+            deferred.load_and_verify_tenants(&proxy.context).await;
         }
         server.callers.serve(ListenPort::Shared, main_listener);
         let monitoring = Routes::from(monitoring);
@@ -198,7 +198,8 @@ impl ProxyServer {
 
     fn spawn_background_tasks(&mut self, proxy: Arc<Proxy>, deferred: Option<Arc<Deferred>>) {
         if let Some(deferred) = deferred {
-            self.tasks.push(AbortOnDropHandle::new(tokio::spawn(deferred.send_all(proxy.clone()))));
+            self.tasks
+                .push(AbortOnDropHandle::new(tokio::spawn(deferred.run_background_work(proxy.clone()))));
         }
         self.tasks.push(AbortOnDropHandle::new(tokio::spawn(async move { proxy.maintain().await })));
     }

@@ -3,8 +3,8 @@
 //! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
 //! order, such as the updates of one record.
 //!
-//! Lines with equal labels (team, upstream, resource, consumer and priority) form a *family*. Within a family, each *lane*
-//! normally has its own line. A lane is a hash of anything else that can make a call wait separately, such as its subject.
+//! Lines with equal labels (team, upstream, resource, consumer and priority) form a *family*, with one line for each
+//! [`NewCall::partition`]. For example, a job's calls for two users get two lines, so that one user's limit does not delay the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ const OVERHEAD_BYTES: usize = 300;
 /// The `chain` of a call that may be sent in any order.
 const NO_CHAIN: i64 = 0;
 
-/// The maximum number of a family's lines that have unfinished calls. Calls of further lanes share one *overflow line*.
+/// The maximum number of a family's lines that have unfinished calls. Calls of further partitions share one *overflow line*.
 const BUSY_LINES_MAX: i64 = 64;
 /// The same maximum for all lines of a family, including those that have only finished calls.
 const LINES_MAX: i64 = 256;
@@ -49,7 +49,7 @@ pub(crate) struct SealedCall {
     labels: LineLabels,
     /// A hash of the labels. It is also the id of the family's overflow line.
     family: i64,
-    /// The id of the line for the call's lane.
+    /// The id of the line for the call's partition.
     own_line: LineId,
     demand: String,
     /// The random part of the call's id.
@@ -80,8 +80,7 @@ impl Store {
     /// Stores calls in their order, in one transaction. If one exceeds a bound, no later one is stored.
     pub async fn accept_all(&self, calls: Vec<NewCall>) -> Result<Vec<Acceptance>> {
         let calls = calls.into_iter().map(|call| self.seal(call)).collect();
-        let stops_when_full = true;
-        self.writer.write(move |change| insert(change, calls, stops_when_full)).await
+        self.writer.write(move |change| insert(change, calls, WhenFull::RefuseRest)).await
     }
 
     fn seal(&self, call: NewCall) -> SealedCall {
@@ -92,7 +91,7 @@ impl Store {
         let callback_server = call.callback_server.as_ref();
         SealedCall {
             identity: Identity::of(&call, &key),
-            own_line: key.hash(&[&family.to_le_bytes(), &call.lane.to_le_bytes()]),
+            own_line: key.hash(&[&family.to_le_bytes(), &call.partition.to_le_bytes()]),
             chain: call.chain.unwrap_or(NO_CHAIN),
             batch: call.batch.unwrap_or(0),
             receiver: callback_server.map_or(0, |server| key.hash(&[server.as_bytes()])),
@@ -156,17 +155,26 @@ struct Placement {
     blocker: Option<LineId>,
 }
 
-/// Stores the calls that are new and fit. With `stops_when_full`, the first call that does not fit keeps out all later calls.
+/// What happens to the calls that follow a call that does not fit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    /// The calls must keep their order, so no later call is stored.
+    RefuseRest,
+    /// The calls are independent, so each call that fits is stored.
+    TryRest,
+}
+
+/// Stores the calls that are new and fit.
 pub(crate) fn insert(
     change: &mut Change<'_>,
     calls: Vec<SealedCall>,
-    stops_when_full: bool,
+    when_full: WhenFull,
 ) -> Result<Vec<Acceptance>> {
     let mut inserts = PendingInserts::read(change, &calls)?;
     let mut decisions = Vec::new();
     for call in calls {
         let refusal = match decisions.last() {
-            Some(Decision::Refused(Acceptance::Full(bound))) if stops_when_full => {
+            Some(Decision::Refused(Acceptance::Full(bound))) if when_full == WhenFull::RefuseRest => {
                 Some(Acceptance::Full(*bound))
             }
             _ => inserts.reserve_or_refuse(&call, change),
@@ -371,7 +379,7 @@ fn create_line(change: &mut Change<'_>, line: LineId, call: &SealedCall) -> Resu
     let LineLabels { team, upstream, resource, consumer, priority } = &call.labels;
     // A pause that an operator has ordered also applies to new lines. An empty `hold` lets the line run.
     let hold = if pauses::is_paused(change, &call.labels, call.family)? { "PAUSED" } else { "" };
-    imports::begin(change, &call.labels)?;
+    imports::reset_expired_key_count(change, &call.labels)?;
     change.database.execute(
         "INSERT INTO tollgate_lines (id, family, team, upstream, resource, consumer, priority, demand, due_at, hold)
                     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",

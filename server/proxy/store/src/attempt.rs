@@ -27,8 +27,20 @@ use crate::{
 pub struct LoadedCall {
     /// Records what happens to the call.
     pub attempt: Attempt,
-    /// The request, its body and the secret of its token. [`Error::Damaged`] if they cannot be decrypted.
-    pub request: Result<(Head, Bytes, Option<String>)>,
+    /// The request. [`Error::Damaged`] if it cannot be decrypted.
+    pub request: Result<LoadedRequest>,
+}
+
+/// The decrypted request of a stored call.
+#[derive(Clone)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub struct LoadedRequest {
+    /// The method, the URI and the headers.
+    pub head: Head,
+    /// The body.
+    pub body: Bytes,
+    /// The secret of the Tollgate token with which the call is sent.
+    pub token: Option<String>,
 }
 
 /// A handle with which one task begins and ends its attempts to send a call.
@@ -107,7 +119,7 @@ impl Store {
     }
 
     /// Decrypts the remaining columns of a row from [`load_all`](Store::load_all).
-    fn open_request(&self, id: CallId, line: LineId, mut row: Row) -> Result<(Head, Bytes, Option<String>)> {
+    fn open_request(&self, id: CallId, line: LineId, mut row: Row) -> Result<LoadedRequest> {
         let key = self.key();
         let head = key.open_value(id.nonce, Part::Head, &row.bytes())?;
         let own_token = row.bytes();
@@ -117,13 +129,13 @@ impl Store {
         let line_token = row.bytes();
         if !line_token.is_empty() {
             match key.open_value(line, Part::LineToken, &line_token) {
-                Ok(token) => return Ok((head, body, Some(token))),
+                Ok(token) => return Ok(LoadedRequest { head, body, token: Some(token) }),
                 // The calls themselves are intact. If their own token is rejected, the line pauses and asks for a new token.
                 Err(_) => damage::report("token of a line", line),
             }
         }
         let token = key.open_value(id.nonce, Part::Token, &own_token)?;
-        Ok((head, body, token))
+        Ok(LoadedRequest { head, body, token })
     }
 }
 

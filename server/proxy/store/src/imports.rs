@@ -68,7 +68,7 @@ impl Store {
 
 /// Called when a line is created. If the line belongs to an import, that import is running again, so this resets its count of
 /// expired keys.
-pub(crate) fn begin(change: &mut Change<'_>, labels: &LineLabels) -> Result<()> {
+pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &LineLabels) -> Result<()> {
     if !labels.is_import() {
         return Ok(());
     }

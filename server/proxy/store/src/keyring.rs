@@ -39,8 +39,8 @@ pub fn fingerprint(key: &Key) -> i64 {
     key.hash(&[b"key"])
 }
 
-/// Loads the store's keys into `shared.keyring`. Returns whether the rotation to this proxy's new key is still pending.
-pub fn load(database: &mut dyn Database, shared: &Shared) -> Result<bool> {
+/// Loads the store's keys into `shared.keyring`.
+pub fn load(database: &mut dyn Database, shared: &Shared) -> Result<()> {
     let mut row = database.query_one("SELECT key_hash, keyring FROM tollgate_store", values![])?;
     let stored_fingerprint = row.integer();
     let sealed_keyring = row.bytes();
@@ -69,26 +69,29 @@ pub fn load(database: &mut dyn Database, shared: &Shared) -> Result<bool> {
     if before.is_rotation_pending && !is_pending {
         info!("the store now uses its new key, and --store-old-key-file is no longer needed");
     }
-    Ok(is_pending)
+    Ok(())
 }
 
-/// Switches the store to the new key once all proxies have that key. After the switch, re-encrypts a batch of tenants instead.
+/// Takes the next step of a rotation, if any is left.
+pub fn advance_rotation(change: &mut Change<'_>) -> Result<()> {
+    let is_pending = change.shared.keyring.read().is_rotation_pending;
+    if is_pending { switch_to_new_key(change) } else { reseal_tenants(change) }
+}
+
+/// Switches the store to the new key once all proxies have that key.
 ///
 /// Proxies only start to use the new key in a later transaction, because the transaction that stores it may still fail.
-pub fn rotate(change: &mut Change<'_>) -> Result<()> {
+fn switch_to_new_key(change: &mut Change<'_>) -> Result<()> {
     let shared = change.shared;
     let new_key = &shared.settings.key;
-    let is_pending = shared.keyring.read().is_rotation_pending;
-    if !is_pending {
-        return reseal_tenants(change);
-    }
     // An earlier heartbeat of this transaction has switched the key. Do not load that key before it is committed.
     if change.has_rotated {
         return Ok(());
     }
     let database = &mut *change.database;
     // Another proxy may have rotated the key since this proxy last loaded it.
-    let is_still_pending = load(database, shared)?;
+    load(database, shared)?;
+    let is_still_pending = shared.keyring.read().is_rotation_pending;
     if !is_still_pending {
         return Ok(());
     }

@@ -75,7 +75,7 @@ use parking_lot::{Mutex, RwLock};
 
 pub use self::{
     accept::Acceptance,
-    attempt::{Attempt, LoadedCall},
+    attempt::{Attempt, LoadedCall, LoadedRequest},
     callbacks::{Callback, Delivery},
     capacity::CapacityLimit,
     cipher::Key,
@@ -96,7 +96,7 @@ pub use self::{
     reruns::{ChainedCall, LaterWrites},
     scan::{Filter, Page, Scan},
     sql::Location,
-    tenants::{NO_CREDENTIAL, TenantRow},
+    tenants::{NO_CREDENTIAL, TenantRow, TenantWrite},
 };
 use self::{clock::Clock, keyring::Keyring, reader::Reader, writer::Writer};
 
@@ -175,7 +175,7 @@ struct Shared {
     grant_tasks: Mutex<BTreeSet<i64>>,
     /// The version of the last change to a tenant that this proxy has applied.
     tenants_seen: AtomicI64,
-    /// Set when the database turns out to be a restored copy. `take_restore` clears it.
+    /// Set when the database turns out to be a restored copy. `take_restored_flag` clears it.
     is_newly_restored: AtomicBool,
     /// Which OAuth refreshes are suspended, as last read from the database.
     refresh_hold: Mutex<RefreshHold>,
@@ -184,7 +184,7 @@ struct Shared {
 
 impl Store {
     /// Returns whether the database has turned out to be a restored copy, and clears that flag.
-    pub fn take_restore(&self) -> bool {
+    pub fn take_restored_flag(&self) -> bool {
         self.shared.is_newly_restored.swap(false, Relaxed)
     }
 

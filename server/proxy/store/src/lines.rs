@@ -75,12 +75,12 @@ pub struct Pause {
     /// How long to wait before trying again.
     pub lasts: Duration,
     /// When the next permit is expected, if that is known.
-    pub turn_in: Option<Duration>,
+    pub next_permit_in: Option<Duration>,
 }
 
 impl Store {
     /// All lines, each with the time at which its oldest unfinished call was accepted.
-    pub async fn lines(&self) -> Result<Vec<(Line, Option<Millis>)>> {
+    pub async fn lines(&self) -> Result<Vec<Line>> {
         // Select two extra columns. The first is the acceptance time of the oldest unfinished call. The second is set only if all
         // unfinished calls are blocked: the line of the write that the first of them waits for.
         let all = select_lines!(
@@ -97,9 +97,9 @@ impl Store {
             let mut lines = Vec::new();
             for mut row in database.query(all, values![])? {
                 let mut line = read_line(&mut row, shared);
-                let oldest_accepted_at = non_zero(row.integer());
+                line.oldest_accepted_at = non_zero(row.integer());
                 line.blocker = non_zero(row.integer());
-                lines.push((line, oldest_accepted_at));
+                lines.push(line);
             }
             Ok(lines)
         };
@@ -230,13 +230,21 @@ fn release(change: &mut Change<'_>, line: LineId, pause: Option<Pause>) -> Resul
     let proxy = change.shared.proxy;
     let due_at = next_due_at(change, line)?;
 
-    if let Some(Pause { problem, detail, lasts, turn_in }) = pause {
+    if let Some(Pause { problem, detail, lasts, next_permit_in }) = pause {
         let detail = change.shared.key().seal_value(line, Part::LineDetail, detail);
         change.database.execute(
             "UPDATE tollgate_lines SET problem = $3, detail = $4, paused_until = $5, turn_at = $6,
                 problem_since = CASE WHEN problem = $3 THEN problem_since ELSE $7 END
                 WHERE id = $1 AND owner = $2 AND waiting + sending + blocked > 0",
-            values![line, proxy, problem, detail, now + millis(lasts), now + turn_in.map_or(0, millis), now],
+            values![
+                line,
+                proxy,
+                problem,
+                detail,
+                now + millis(lasts),
+                now + next_permit_in.map_or(0, millis),
+                now
+            ],
         )?;
     }
     let update = "UPDATE tollgate_lines SET owner = 0, due_at = $3 WHERE id = $1 AND owner = $2";
@@ -308,12 +316,13 @@ fn read_line(row: &mut Row, shared: &Shared) -> Line {
         detail: if problem.is_empty() { String::new() } else { open_detail(shared, id, &detail) },
         problem,
         problem_since: row.integer(),
-        turn_at: row.integer(),
+        next_permit_at: row.integer(),
         accepted: row.integer(),
         // This column is `family`, the hash of the labels alone. Only the shared overflow line has that hash as its id.
-        is_mixed: row.integer() == id,
+        is_overflow_line: row.integer() == id,
         requests: row.integer() as u64,
         paced_for,
+        oldest_accepted_at: None,
         blocker: None,
     }
 }

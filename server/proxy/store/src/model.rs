@@ -208,7 +208,7 @@ pub struct Line {
     pub labels: LineLabels,
     /// Whether this is the overflow line for its labels. Calls with equal labels normally get a line for each operation, subject
     /// or credential. Once there are too many such lines, further calls share this line.
-    pub is_mixed: bool,
+    pub is_overflow_line: bool,
     /// The cost of a typical call. The proxy encodes it, and the store does not interpret it.
     pub demand: String,
     /// The stored calls by state.
@@ -221,6 +221,8 @@ pub struct Line {
     pub paced_for: Millis,
     /// The requests that were sent to the vendor. A batch counts once.
     pub requests: u64,
+    /// When the oldest unfinished call was accepted. It is set only by `Store::lines`.
+    pub oldest_accepted_at: Option<Millis>,
     /// The line that this line waits for. It is set only by `Store::lines`, and only if all unfinished calls of this line are
     /// blocked by earlier writes.
     pub blocker: Option<LineId>,
@@ -233,7 +235,7 @@ pub struct Line {
     /// Since when the line has had `problem`.
     pub problem_since: Millis,
     /// When the line expects its next permit. In the past if that is unknown.
-    pub turn_at: Millis,
+    pub next_permit_at: Millis,
     /// The number of calls that the line has ever accepted.
     pub(crate) accepted: i64,
 }

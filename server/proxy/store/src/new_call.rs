@@ -14,7 +14,7 @@ pub struct NewCall {
     pub labels: LineLabels,
     /// Splits calls with equal labels into separate lines. It is a hash of properties such as the user for whom the call
     /// is made, so that a user who has reached a limit does not delay other users.
-    pub lane: i64,
+    pub partition: i64,
     /// The vendor's user or account, if the call names one. Each has its own idempotency keys.
     pub idempotency_scope: String,
     /// A hash of the caller's vendor credential, if the call names no account. Reusing an idempotency key with a different

@@ -39,10 +39,19 @@ pub struct TenantRow {
     pub secrets: Result<Bytes>,
 }
 
+/// Whether a write to a tenant also removes the tenant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TenantWrite {
+    /// Only replaces the tenant's secrets.
+    Update,
+    /// Also sets [`TenantRow::removed_at`].
+    Removal,
+}
+
 impl Store {
     /// Stores a tenant's secrets, and returns the version of the change. A removed tenant keeps its row, so that other proxies
     /// learn of the removal. Fails with `Error::Full` if there are too many tenants.
-    pub async fn change_tenant(&self, name: String, secrets: Bytes, is_removal: bool) -> Result<i64> {
+    pub async fn change_tenant(&self, name: String, secrets: Bytes, kind: TenantWrite) -> Result<i64> {
         let save = move |change: &mut Change<'_>| {
             let key = change.shared.key();
             let id = key.hash(&[b"tenant", name.as_bytes()]);
@@ -63,7 +72,7 @@ impl Store {
                     version = CASE WHEN $3 > tollgate_tenants.version THEN $3 ELSE tollgate_tenants.version + 1 END RETURNING version",
                 values![id, &name, version, never_removed, key.seal(id, Part::Tenant, &secrets)],
             )?;
-            if is_removal {
+            if kind == TenantWrite::Removal {
                 change
                     .database
                     .execute("UPDATE tollgate_tenants SET removed_at = version WHERE id = $1", values![id])?;

@@ -122,7 +122,7 @@ fn heartbeat(change: &mut Change<'_>) -> Result<()> {
 
     // Learn whether OAuth refreshes are suspended, and advance any rotation of the encryption key.
     refresh_hold::load(change.database, shared)?;
-    keyring::rotate(change)?;
+    keyring::advance_rotation(change)?;
     recover(change)
 }
 

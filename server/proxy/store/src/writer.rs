@@ -15,12 +15,12 @@ use tracing::{error, info};
 
 use crate::{
     Error, Result, Shared,
-    accept::{self, Acceptance, SealedCall},
+    accept::{self, Acceptance, SealedCall, WhenFull},
     change::Change,
     grants, refresh_hold,
     schema::{
         self,
-        continuity::{self, LastCommit},
+        continuity::{self, CheckedDatabase, LastCommit},
     },
     sql::{Access, Database},
     step::{self, Step, StepResult},
@@ -146,9 +146,7 @@ fn into_jobs(writes: Vec<Write>) -> Vec<Box<dyn Job>> {
     }
     if !accepts.is_empty() {
         let (calls, replies) = accepts.into_iter().unzip();
-        // The calls are independent, so a call that does not fit does not keep out later calls.
-        let stops_when_full = false;
-        jobs.push(job(replies, move |change| accept::insert(change, calls, stops_when_full)));
+        jobs.push(job(replies, move |change| accept::insert(change, calls, WhenFull::TryRest)));
     }
     jobs
 }
@@ -337,7 +335,7 @@ impl Session {
         let shared = &*self.shared;
         let store_id = schema::prepare(database, shared)?;
         let is_declared_copy = shared.settings.starts_paused && is_first_commit;
-        let (identity, is_copy) =
+        let CheckedDatabase { identity, is_copy } =
             continuity::check(database, shared.proxy, &self.last_commit, is_declared_copy)?;
         shared.is_newly_restored.fetch_or(is_copy, Relaxed);
 

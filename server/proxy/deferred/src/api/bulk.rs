@@ -26,28 +26,37 @@ const CALLS_PER_TRANSACTION: usize = 500;
 /// The states of unfinished calls.
 pub(super) const OPEN: [State; 3] = [State::Waiting, State::Blocked, State::Sending];
 
+/// The route `POST /_calls/NAME`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Command {
+    ForEachCall(Operation),
+    PauseLines,
+    ResumeLines,
+}
+
+impl Command {
+    pub fn named(name: &str) -> Option<Command> {
+        match name {
+            "retry" => Some(Command::ForEachCall(Operation::Retry)),
+            "cancel" => Some(Command::ForEachCall(Operation::Cancel)),
+            "supersede" => Some(Command::ForEachCall(Operation::Supersede)),
+            "pause" => Some(Command::PauseLines),
+            "resume" => Some(Command::ResumeLines),
+            _ => None,
+        }
+    }
+}
+
+/// A change to single calls.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Retry,
     Cancel,
     Supersede,
-    Pause,
-    Resume,
 }
 
 impl Operation {
-    pub fn named(name: &str) -> Option<Operation> {
-        match name {
-            "retry" => Some(Operation::Retry),
-            "cancel" => Some(Operation::Cancel),
-            "supersede" => Some(Operation::Supersede),
-            "pause" => Some(Operation::Pause),
-            "resume" => Some(Operation::Resume),
-            _ => None,
-        }
-    }
-
-    /// Applies `Retry`, `Supersede` or `Cancel` to the calls with these `ids`. `Cancel` only affects calls in one of the
+    /// Applies the operation to the calls with these `ids`. `Cancel` only affects calls in one of the
     /// `cancellable` states, and the other operations ignore that parameter.
     pub(super) async fn apply(
         self,
@@ -58,19 +67,26 @@ impl Operation {
     ) -> Result<Changed, Refusal> {
         let viewer = viewer.clone();
         let mut changed = Changed::default();
-        if self == Operation::Retry {
-            // `retry` skips superseded calls, so count them for the response.
-            changed.superseded =
-                deferred.store.superseded(ids.clone()).await.map_err(store_error)?.len() as u64;
-            changed.calls =
-                deferred.store.retry(ids, move |line| viewer.token_for(line)).await.map_err(store_error)?;
-        } else if self == Operation::Supersede {
-            changed.calls = ids.len() as u64;
-            deferred.store.supersede(ids).await.map_err(store_error)?;
-        } else {
-            let cancelled = deferred.store.cancel(ids, cancellable).await.map_err(store_error)?;
-            changed.calls = cancelled.calls;
-            changed.in_flight = cancelled.in_flight;
+        match self {
+            Operation::Retry => {
+                // `retry` skips superseded calls, so count them for the response.
+                changed.superseded =
+                    deferred.store.superseded(ids.clone()).await.map_err(store_error)?.len() as u64;
+                changed.calls = deferred
+                    .store
+                    .retry(ids, move |line| viewer.token_for(line))
+                    .await
+                    .map_err(store_error)?;
+            }
+            Operation::Supersede => {
+                changed.calls = ids.len() as u64;
+                deferred.store.supersede(ids).await.map_err(store_error)?;
+            }
+            Operation::Cancel => {
+                let cancelled = deferred.store.cancel(ids, cancellable).await.map_err(store_error)?;
+                changed.calls = cancelled.calls;
+                changed.in_flight = cancelled.in_flight;
+            }
         }
         deferred.has_work.notify_one();
         Ok(changed)
@@ -123,7 +139,7 @@ async fn remove_partly_performed(deferred: &Deferred, ids: &mut Vec<CallId>) -> 
     Ok(removed)
 }
 
-/// Serves `POST /_calls/NAME`, where `name` is an [`Operation`], such as `retry`.
+/// Serves `POST /_calls/NAME`, where `name` is a [`Command`], such as `retry`.
 pub(super) async fn run(
     Api { deferred, viewer, upstreams, .. }: &Api<'_>,
     name: &str,
@@ -132,22 +148,22 @@ pub(super) async fn run(
     if !viewer.may_change_any() {
         return Err(may_only_read());
     }
-    let operation = Operation::named(name);
+    let command = Command::named(name);
     let mut changed = Changed::default();
-    match operation {
-        Some(operation @ (Operation::Retry | Operation::Cancel | Operation::Supersede)) => {
+    match command {
+        Some(Command::ForEachCall(operation)) => {
             query.check_is_deliberate()?;
             let default_states = if operation == Operation::Cancel { &OPEN[..] } else { &[State::Failed] };
             let filter = query.filter(viewer, Right::Change, default_states);
             changed = operation.apply_to_all(deferred, viewer, filter).await?;
         }
-        Some(Operation::Pause) => changed.calls = pause_lines(deferred, viewer, &query).await?,
+        Some(Command::PauseLines) => changed.calls = pause_lines(deferred, viewer, &query).await?,
         // The router passes only valid names, so `None` does not occur.
-        Some(Operation::Resume) | None => changed.calls = resume_lines(deferred, viewer, &query).await?,
+        Some(Command::ResumeLines) | None => changed.calls = resume_lines(deferred, viewer, &query).await?,
     }
 
     let selects_all_lines = query.lines == Selector::default();
-    if operation == Some(Operation::Resume) {
+    if command == Some(Command::ResumeLines) {
         // Also resume the OAuth refreshes that a restore of the store has suspended. This affects the whole store, so it needs an
         // administrator's request without a filter.
         if selects_all_lines && viewer.administers_everything() {
@@ -161,7 +177,7 @@ pub(super) async fn run(
 
     // Warn about a filter that may be misspelt.
     if changed.calls == 0 && !selects_all_lines && !matches_any_line(deferred, viewer, &query).await? {
-        let later = if operation == Some(Operation::Pause) {
+        let later = if command == Some(Command::PauseLines) {
             "; calls that match it later will be paused until you resume them"
         } else {
             ""
@@ -190,7 +206,7 @@ async fn resume_lines(deferred: &Deferred, viewer: &Arc<Viewer>, query: &Query) 
 async fn matches_any_line(deferred: &Deferred, viewer: &Arc<Viewer>, query: &Query) -> Result<bool, Refusal> {
     let lines = deferred.store.lines().await.map_err(store_error)?;
     let is_selected = query.line_filter(viewer, Right::Change);
-    Ok(lines.iter().any(|(line, _)| is_selected(&line.labels)))
+    Ok(lines.iter().any(|line| is_selected(&line.labels)))
 }
 
 /// Returns the viewer's Tollgate token for the line's calls to use, if the line is paused because their own token was rejected.
@@ -200,7 +216,7 @@ fn replacement_token(viewer: &Viewer, line: &Line) -> Option<String> {
 
 /// Pauses, resumes or cancels imports for users of the dashboard. The requests arrive in the cluster's response to the proxy's
 /// status report. The cluster has checked that their senders administer the resource.
-pub async fn change_reported(deferred: Arc<Deferred>, requests: Vec<ChangeImportRequest>) {
+pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec<ChangeImportRequest>) {
     for request in requests {
         let action = request.action();
         let ChangeImportRequest { resource, consumer, team, .. } = request;
@@ -237,7 +253,7 @@ pub async fn change_reported(deferred: Arc<Deferred>, requests: Vec<ChangeImport
 }
 
 /// Retries dead letters for a user of the dashboard. The cluster has checked that this user administers the resource.
-pub async fn retry_reported(
+pub async fn retry_for_dashboard(
     deferred: Arc<Deferred>,
     RetryDeadLettersRequest { resource, id }: RetryDeadLettersRequest,
 ) {

@@ -43,7 +43,7 @@ impl Api<'_> {
 
         // Add up the calls that are still stored, and then the erased calls, for which the store only keeps keys and counts.
         let mut imports = BTreeMap::<_, Totals>::new();
-        for (line, _) in &lines {
+        for line in &lines {
             if line.labels.is_import() && is_selected(&line.labels) {
                 let totals = imports.entry(import_key(&line.labels)).or_default();
                 totals.calls += line.counts.sum(|state| !matches!(state, State::Failed | State::Cancelled));

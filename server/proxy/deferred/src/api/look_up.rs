@@ -111,7 +111,7 @@ impl Api<'_> {
     /// The lines that are paused because of a credential.
     async fn stuck_lines(&self) -> Result<HashMap<LineId, LineLabels>, Refusal> {
         let mut stuck_lines = HashMap::new();
-        for (line, _) in self.deferred.store.lines().await.map_err(store_error)? {
+        for line in self.deferred.store.lines().await.map_err(store_error)? {
             if pause(&line).is_some_and(|pause| pause.needs_credential()) {
                 stuck_lines.insert(line.id, line.labels);
             }

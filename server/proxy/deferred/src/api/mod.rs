@@ -29,9 +29,9 @@ use tollgate_proxy_api::{
 };
 use tollgate_store::{CallId, LineLabels, Outcome, Page, Record, State};
 
-pub use self::bulk::{change_reported, retry_reported};
+pub use self::bulk::{change_imports_for_dashboard, retry_for_dashboard};
 use self::{
-    bulk::Operation,
+    bulk::{Command, Operation},
     query::Query,
     viewer::{Right, Viewer},
 };
@@ -99,10 +99,10 @@ pub async fn handle(
         }
         (&Method::POST, ["results"]) => api.results(read_json(body).await?).await.map(ok),
         (&Method::POST, ["withdraw"]) => api.withdraw(read_json(body).await?).await.map(ok),
-        (&Method::POST, [name]) if Operation::named(name).is_some() => {
+        (&Method::POST, [name]) if Command::named(name).is_some() => {
             bulk::run(&api, name, query()?).await.map(ok)
         }
-        (&Method::GET, [id]) if Operation::named(id).is_none() => api.result(api.find(id).await?).await,
+        (&Method::GET, [id]) if Command::named(id).is_none() => api.result(api.find(id).await?).await,
         (&Method::GET, [id, "details"]) => {
             api.details(&[api.find(id).await?]).await?.pop().ok_or_else(not_found).map(ok)
         }
@@ -153,8 +153,10 @@ impl Api<'_> {
     }
 
     fn forecast(&self, record: &Record) -> Forecast {
-        self.deferred
-            .forecast_of(record, self.upstreams.definition_of(&record.position.line.labels).as_deref())
+        self.deferred.forecast_for_record(
+            record,
+            self.upstreams.definition_of(&record.position.line.labels).as_deref(),
+        )
     }
 
     /// The vendor's response, or a receipt if the call has not finished.

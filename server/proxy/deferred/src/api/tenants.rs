@@ -20,7 +20,7 @@ use tollgate_proxy::{
 };
 use tollgate_proxy_api::tenants::{Removed, Resumed, Source, Tenant, TenantState, Tenants};
 use tollgate_runtime::clock;
-use tollgate_store::{Line, NO_CREDENTIAL, Selector, State};
+use tollgate_store::{Line, NO_CREDENTIAL, Selector, State, TenantWrite};
 use tracing::info;
 
 use super::{json::time, ok, read_json, refreshes, viewer::Viewer};
@@ -134,7 +134,7 @@ impl Api {
     ) -> Result<(), Refusal> {
         let Some(deferred) = &self.deferred else { return Ok(()) };
         let lines = deferred.store.lines().await.map_err(store_error)?;
-        for (line, _) in lines.iter().filter(|(line, _)| line.hold == NO_CREDENTIAL) {
+        for line in lines.iter().filter(|line| line.hold == NO_CREDENTIAL) {
             let Some(instances) = self.upstreams.of_line(&line.labels) else { continue };
             let Some(tenant) = instances.upstream.tenant_of(&line.labels.resource) else { continue };
             let name = instances.upstream.resource().replace('*', tenant);
@@ -212,7 +212,7 @@ impl Api {
         let secrets = tenant.secrets(fields)?;
         // Write a heartbeat first, because a write detects whether the store has just been restored from a backup.
         deferred.store.heartbeat().await.map_err(store_error)?;
-        deferred.update_tenants(&self.context).await.map_err(store_error)?;
+        deferred.poll_tenants(&self.context).await.map_err(store_error)?;
         if tenant.is_lost() && !may_erase_calls {
             check_has_no_calls(deferred, tenant).await?;
         }
@@ -220,8 +220,8 @@ impl Api {
             self.forget_calls(tenant).await?;
         }
 
-        let is_removal = false;
-        let version = deferred.change_tenant(&self.context, &tenant.instance, &secrets, is_removal).await?;
+        let version =
+            deferred.change_tenant(&self.context, &tenant.instance, &secrets, TenantWrite::Update).await?;
         self.audit(tenant, TenantChange::Connect).await?;
         deferred.wait_for_proxies(version).await?;
         info!(tenant = tenant.instance, by = self.viewer.name(), "connected a tenant");
@@ -246,8 +246,8 @@ impl Api {
             FormerGrants::of(&self.context, &self.upstreams, name).await.map_err(store_unavailable)?;
         match &self.deferred {
             Some(deferred) => {
-                let is_removal = true;
-                let version = deferred.change_tenant(&self.context, name, &removal, is_removal).await?;
+                let version =
+                    deferred.change_tenant(&self.context, name, &removal, TenantWrite::Removal).await?;
                 self.audit(tenant, TenantChange::Remove).await?;
                 deferred.wait_for_proxies(version).await?;
             }
@@ -355,7 +355,7 @@ fn no_new_token(_: &Line) -> Option<String> {
 async fn check_has_no_calls(deferred: &Deferred, tenant: &NamedTenant) -> Result<(), Refusal> {
     let mut waiting = 0;
     let mut finished = 0;
-    for (line, _) in deferred.store.lines().await.map_err(store_error)? {
+    for line in deferred.store.lines().await.map_err(store_error)? {
         if tenant.has(&line.labels.upstream, &line.labels.resource) {
             waiting += line.counts.open();
             finished += line.counts.sum(|state| !state.is_open() && state != State::Cancelled);

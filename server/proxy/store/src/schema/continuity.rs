@@ -22,6 +22,13 @@ pub struct LastCommit {
     pub identity: String,
 }
 
+/// The findings of [`check`].
+pub struct CheckedDatabase {
+    pub identity: String,
+    /// Whether the database is known to be a copy.
+    pub is_copy: bool,
+}
+
 /// Records `number` as the proxy's latest transaction, and checks that the database still has its previous commit, `last`.
 ///
 /// If that commit is missing, the `CASE` yields NULL, which violates a NOT NULL constraint and fails the transaction. The proxy
@@ -35,14 +42,12 @@ pub fn mark(database: &mut dyn Database, proxy: i64, last: i64, number: i64) -> 
 
 /// Checks a new connection for lost commits, and pauses all lines if some may be lost. `is_declared_copy` means that
 /// the operator has declared the database a copy, which always pauses the lines.
-///
-/// Returns the database's identity, and whether the database is known to be a copy.
 pub fn check(
     database: &mut dyn Database,
     proxy: i64,
     last: &LastCommit,
     is_declared_copy: bool,
-) -> Result<(String, bool)> {
+) -> Result<CheckedDatabase> {
     let identity = database.identity()?;
     let insert = "INSERT INTO tollgate_identity (identity) SELECT $1 WHERE NOT EXISTS (SELECT 1 FROM tollgate_identity)";
     database.execute(insert, values![&identity])?;
@@ -82,7 +87,7 @@ pub fn check(
              lost nothing, check them with `tollgate calls list`, then run `tollgate calls resume`"
         );
     }
-    Ok((identity, is_copy))
+    Ok(CheckedDatabase { identity, is_copy })
 }
 
 /// Whether the database has lost the last commit that this proxy remembers.

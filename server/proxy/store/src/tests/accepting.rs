@@ -40,7 +40,7 @@ async fn a_request_is_read_back_as_it_was_accepted(database: &TestDatabase) {
 
     for (id, body) in ids.into_iter().zip(bodies) {
         let loaded = store.load(id).await.unwrap().expect("the call must be waiting");
-        let (loaded_head, loaded_body, token) = loaded.request.unwrap();
+        let LoadedRequest { head: loaded_head, body: loaded_body, token } = loaded.request.unwrap();
         assert_eq!(loaded_head, head);
         assert_eq!(loaded_body, body);
         assert_eq!(token, Some(tricky_text("token")));
@@ -116,8 +116,8 @@ async fn a_waiting_call_reports_how_many_calls_are_ahead_and_which_queue_blocks_
     finish_call(&store, oldest, State::Succeeded).await;
     assert_eq!(read_record(&store, chained).await.position.ahead, 1);
 
-    // Another `lane` puts this call in its own line. It still waits, because calls with the same `chain` are sent in order.
-    let blocked = store.accept(NewCall { lane: 1, chain: Some(1), ..new_call() }).await;
+    // Another `partition` puts this call in its own line. It still waits, because calls with the same `chain` are sent in order.
+    let blocked = store.accept(NewCall { partition: 1, chain: Some(1), ..new_call() }).await;
     let Ok(Acceptance::Stored(id, position)) = blocked else { panic!("not stored: {blocked:?}") };
     for position in [*position, read_record(&store, id).await.position] {
         assert_eq!(position.ahead, 0);
@@ -128,14 +128,17 @@ async fn a_waiting_call_reports_how_many_calls_are_ahead_and_which_queue_blocks_
 async fn calls_share_an_overflow_queue_once_there_are_too_many_queues(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Each `lane` gets its own line, up to 64 non-empty lines and 256 lines in total for the same labels. Each round submits calls
-    // in 70 new lanes, and then cancels them. The overflow line counts too, so the fourth round gets
+    // Each `partition` gets its own line, up to 64 non-empty lines and 256 lines in total for the same labels. Each round submits calls
+    // in 70 new partitions, and then cancels them. The overflow line counts too, so the fourth round gets
     // 256 - 3 * 64 - 1 = 63 lines.
     for (round, expected_new_lines) in (0..).zip([64, 64, 64, 63, 0]) {
-        let ids =
-            accept_all(&store, (0..70).map(|lane| NewCall { lane: 70 * round + lane, ..new_call() })).await;
+        let ids = accept_all(
+            &store,
+            (0..70).map(|partition| NewCall { partition: 70 * round + partition, ..new_call() }),
+        )
+        .await;
         let records = store.records(ids.clone()).await.unwrap();
-        let outside_overflow_line = records.iter().filter(|record| !record.position.line.is_mixed);
+        let outside_overflow_line = records.iter().filter(|record| !record.position.line.is_overflow_line);
         assert_eq!(outside_overflow_line.count(), expected_new_lines);
         cancel(&store, ids).await.unwrap();
     }

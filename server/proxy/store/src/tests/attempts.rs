@@ -40,7 +40,7 @@ async fn only_one_attempt_of_a_call_begins_when_proxies_race(database: &TestData
         assert_ne!(first_began.unwrap(), second_began.unwrap());
     }
     let lines = first.lines().await.unwrap();
-    let (line, _) = &lines[0];
+    let line = &lines[0];
     assert_eq!(line.counts[State::Waiting], 20);
     assert_eq!(line.counts[State::Sending], 20);
 }

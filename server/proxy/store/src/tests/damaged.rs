@@ -102,9 +102,8 @@ async fn an_unreadable_error_message_of_a_queue_is_shown_as_damaged(database: &T
 
 async fn damaged_secrets_are_an_error_for_their_tenant_only(database: &TestDatabase) {
     let store = database.open().await;
-    let is_removal = false;
     for name in ["crm/a", "crm/b"] {
-        store.change_tenant(name.to_owned(), "secret".into(), is_removal).await.unwrap();
+        store.change_tenant(name.to_owned(), "secret".into(), TenantWrite::Update).await.unwrap();
     }
     execute_sql(&store, "UPDATE tollgate_tenants SET secrets = '' WHERE name = 'crm/a'").await;
 

@@ -78,8 +78,7 @@ pub async fn assert_can_be_sent(store: &Store, id: CallId) {
 /// The Tollgate access token with which a waiting call would be sent.
 pub async fn token_of(store: &Store, id: CallId) -> Option<String> {
     let loaded = store.load(id).await.unwrap().expect("the call must be waiting");
-    let (_head, _body, token) = loaded.request.unwrap();
-    token
+    loaded.request.unwrap().token
 }
 
 /// Makes one attempt that ends in `final_state`, with the response body "response".

@@ -48,13 +48,14 @@ async fn pausing_a_queue_again_for_the_same_problem_keeps_the_start_time(databas
 
     // The clock begins at `START`, and each round takes 1,000 ms.
     for (problem, since) in [("LIMITED", START), ("LIMITED", START), ("UNREACHABLE", START + 2_000)] {
-        let pause = Pause { problem, detail: "why".to_owned(), lasts: SECOND, turn_in: Some(5 * SECOND) };
+        let pause =
+            Pause { problem, detail: "why".to_owned(), lasts: SECOND, next_permit_in: Some(5 * SECOND) };
         store.release(claim_due_lines(&store).await[0], Some(pause)).await.unwrap();
         let line = line_of(&store, id).await;
         assert_eq!(line.problem, problem);
         assert_eq!(line.detail, "why");
         assert_eq!(line.problem_since, since);
-        assert_eq!(line.turn_at, store.now() + 5_000, "when the next permit is expected");
+        assert_eq!(line.next_permit_at, store.now() + 5_000, "when the next permit is expected");
         assert_eq!(claim_due_lines(&store).await, []);
         database.advance(SECOND);
     }
@@ -64,7 +65,7 @@ async fn pausing_a_queue_again_for_the_same_problem_keeps_the_start_time(databas
     let line = line_of(&store, id).await;
     assert_eq!(line.problem, "");
     assert_eq!(line.detail, "");
-    assert_eq!(line.turn_at, 0);
+    assert_eq!(line.next_permit_at, 0);
 }
 
 async fn the_count_of_finished_calls_is_reset_after_an_idle_minute(database: &TestDatabase) {

@@ -48,7 +48,7 @@ async fn a_reopened_store_keeps_its_id_and_refuses_another_encryption_key(databa
 
 async fn a_failed_commit_leaves_no_tenant_with_the_old_key(database: &TestDatabase) {
     let store = database.open().await;
-    store.change_tenant("crm/acme".to_owned(), "secret".into(), false).await.unwrap();
+    store.change_tenant("crm/acme".to_owned(), "secret".into(), TenantWrite::Update).await.unwrap();
     database.close(store);
 
     // Opening the store rotates its key, and the next heartbeat loads the new key.

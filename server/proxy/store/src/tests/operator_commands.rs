@@ -56,8 +56,8 @@ async fn a_pause_also_applies_to_matching_queues_that_are_created_later(database
     let [_sales, support] = accept_each(&store, ["sales", "support"].map(new_call_for_team)).await;
     assert_eq!(store.pause(select_team("sales")).await, Ok(1));
 
-    // A new `lane` creates a new queue for the paused team.
-    let later = accept(&store, NewCall { lane: 1, ..new_call_for_team("sales") }).await;
+    // A new `partition` creates a new queue for the paused team.
+    let later = accept(&store, NewCall { partition: 1, ..new_call_for_team("sales") }).await;
 
     assert_eq!(line_of(&store, later).await.hold, "PAUSED");
     assert_eq!(claim_due_lines(&store).await, [line_of(&store, support).await.id]);
@@ -68,7 +68,8 @@ async fn resuming_a_failing_queue_ends_the_retry_delays_of_its_calls(database: &
     let id = accept(&store, new_call()).await;
     let line = claim_due_lines(&store).await[0];
     begin_attempt(&store, id).await.put_back(SECOND).await.unwrap();
-    let pause = Pause { problem: "CREDENTIAL_REJECTED", detail: String::new(), lasts: SECOND, turn_in: None };
+    let pause =
+        Pause { problem: "CREDENTIAL_REJECTED", detail: String::new(), lasts: SECOND, next_permit_in: None };
     store.release(line, Some(pause)).await.unwrap();
 
     assert_eq!(store.resume(Selector::default(), keep_tokens).await, Ok(1));
@@ -142,12 +143,13 @@ async fn a_call_that_is_cancelled_in_flight_may_succeed_but_is_not_queued_again(
 async fn a_queue_whose_calls_are_all_blocked_names_the_queue_that_blocks_it(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Store two ordered writes (same `chain`) in separate queues (different `lane`).
-    let ids = accept_all(&store, [0, 1].map(|lane| NewCall { lane, chain: Some(1), ..new_call() })).await;
+    // Store two ordered writes (same `chain`) in separate queues (different `partition`).
+    let ids =
+        accept_all(&store, [0, 1].map(|partition| NewCall { partition, chain: Some(1), ..new_call() })).await;
     let first = line_of(&store, ids[0]).await.id;
     let second = line_of(&store, ids[1]).await.id;
     let lines = store.lines().await.unwrap();
     let blocked_and_blocker: Vec<_> =
-        lines.iter().filter_map(|(line, _)| Some((line.id, line.blocker?))).collect();
+        lines.iter().filter_map(|line| Some((line.id, line.blocker?))).collect();
     assert_eq!(blocked_and_blocker, [(second, first)]);
 }

@@ -39,7 +39,7 @@ impl Harness<'_> {
         let lines = store.lines().await.unwrap();
         self.check_lines(&lines);
         for proxy in self.proxies.values() {
-            for (line, _) in &lines {
+            for line in &lines {
                 self.check_ready_calls(proxy, line).await;
             }
         }
@@ -56,12 +56,12 @@ impl Harness<'_> {
         }
     }
 
-    fn check_lines(&self, lines: &[(Line, Option<Millis>)]) {
+    fn check_lines(&self, lines: &[Line]) {
         let mut stored = BTreeMap::new();
-        for (line, oldest_open_at) in lines {
+        for line in lines {
             let view = LineView {
                 counts: line.counts,
-                oldest_open_at: *oldest_open_at,
+                oldest_open_at: line.oldest_accepted_at,
                 is_paused: !line.hold.is_empty(),
                 has_problem: !line.problem.is_empty(),
             };

@@ -244,7 +244,7 @@ impl Harness<'_> {
         let expected = self.model.load(number, proxy.incarnation);
         assert_eq!(loaded.is_some(), expected.is_some(), "whether call {number} can be loaded");
         let (LoadedCall { attempt, request }, call) = loaded.zip(expected)?;
-        let (_head, body, _token) = request.unwrap();
+        let body = request.unwrap().body;
         assert_eq!(body, vec![call.request.body]);
         assert_eq!(u64::from(attempt.earlier_attempts()), call.version, "earlier attempts");
         assert_eq!(attempt.tries, call.tries, "failed tries");
@@ -336,15 +336,19 @@ impl Harness<'_> {
         pick: RandomIndex,
         lasts: Option<Duration>,
     ) {
-        let mut lines: Vec<_> = store.lines().await.unwrap().into_iter().map(|(line, _)| line).collect();
+        let mut lines = store.lines().await.unwrap();
         lines.sort_by_key(LineKey::from_line);
         let is_owned =
             |index: usize| self.model.lines[&LineKey::from_line(&lines[index])].owner == Some(*incarnation);
         let Some(line) = pick.choose_preferring(lines.len(), is_owned).map(|index| &lines[index]) else {
             return;
         };
-        let pause =
-            lasts.map(|lasts| Pause { problem: "LIMITED", detail: String::new(), lasts, turn_in: None });
+        let pause = lasts.map(|lasts| Pause {
+            problem: "LIMITED",
+            detail: String::new(),
+            lasts,
+            next_permit_in: None,
+        });
         if self.commit(store, store.release(line.id, pause)).await.is_some() {
             self.model.release(LineKey::from_line(line), *incarnation, lasts);
         }

@@ -66,11 +66,11 @@ pub struct Request {
     pub has_callback: bool,
 }
 
-/// Identifies a line, which is a queue of calls. Each team has one line per lane.
+/// Identifies a line, which is a queue of calls. Each team has one line per partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LineKey {
     pub team: &'static str,
-    pub lane: i64,
+    pub partition: i64,
 }
 
 /// A random number below 100. It chooses among the calls, tasks, lines or callbacks that exist when the step runs.
@@ -94,9 +94,9 @@ impl RandomIndex {
 impl Request {
     pub fn to_call(self) -> NewCall {
         let call = NewCall {
-            lane: self.line.lane,
-            // A stored line does not show its lane. Put it into the free text `demand`, where `LineKey::from_line` finds it.
-            demand: self.line.lane.to_string(),
+            partition: self.line.partition,
+            // A stored line does not show its partition. Put it into the free text `demand`, where `LineKey::from_line` finds it.
+            demand: self.line.partition.to_string(),
             chain: self.chain,
             body: vec![self.body].into(),
             is_repeatable: self.is_repeatable,
@@ -113,7 +113,7 @@ impl Request {
 impl LineKey {
     pub fn from_line(line: &Line) -> LineKey {
         let team = TEAMS.into_iter().find(|team| *team == line.labels.team).unwrap();
-        LineKey { team, lane: line.demand.parse().unwrap() }
+        LineKey { team, partition: line.demand.parse().unwrap() }
     }
 }
 
@@ -151,7 +151,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 }
 
 fn any_request() -> impl Strategy<Value = Request> {
-    let line = (select(&TEAMS[..]), 0..2_i64).prop_map(|(team, lane)| LineKey { team, lane });
+    let line = (select(&TEAMS[..]), 0..2_i64).prop_map(|(team, partition)| LineKey { team, partition });
     let chain = option::of(1..3_i64);
     let key = option::of(0..2_u8);
     let body = 0..2_u8;

@@ -1,0 +1,91 @@
+//! Turns an attempt of a deferred call into an entry of the access log, and into the result that the store keeps.
+
+use bytes::Bytes;
+use http::Response;
+use tokio::time::Instant;
+use tollgate_net::http_client::full;
+use tollgate_proxy::{
+    Refusal,
+    toolkit::{AccessLogEntry, Call, Failure, conclude},
+};
+use tollgate_store::Outcome;
+use tollgate_vendors::verdict::{Judgement, Verdict, warning as error_excerpt};
+
+use crate::{response::BufferedResponse, retry_policy::ClassifiedAttempt};
+
+/// An attempted request with its result. `judgement` says whether the vendor has performed it, and what caused a failure.
+pub struct SentRequest<'d> {
+    pub call: Box<Call>,
+    pub log_entry: AccessLogEntry,
+    pub arrived: Instant,
+    pub failure: Option<Box<Failure>>,
+    pub judgement: Judgement,
+    /// The vendor's response, or the proxy's error if there was none.
+    pub answer: Result<BufferedResponse<'d>, Refusal>,
+}
+
+impl<'d> SentRequest<'d> {
+    pub fn classified(&self) -> ClassifiedAttempt<'_> {
+        let answer = self.answer.as_ref().map(|received| received.head.status.as_u16());
+        ClassifiedAttempt {
+            call: &self.call,
+            judgement: &self.judgement,
+            failure: self.failure.as_deref(),
+            answer,
+        }
+    }
+
+    /// Whether the response has a 2xx status.
+    pub fn is_success(&self) -> bool {
+        self.answer.as_ref().is_ok_and(|received| received.head.status.is_success())
+    }
+
+    /// Leaves the attempt out of the metrics and the access log. This is for attempts that will soon be retried.
+    pub fn discard(self) {
+        self.log_entry.discard();
+    }
+
+    /// Records the attempt in the metrics and the access log. Returns the call's result, and the response that has its body.
+    pub fn log_and_finish(self) -> (Outcome, Option<BufferedResponse<'d>>) {
+        let warning = self.warning();
+        let SentRequest { call, log_entry, arrived, judgement, answer, .. } = self;
+        let upstream = call.upstream.clone();
+        let summary = call.end();
+        // The log and the metrics need no body.
+        let without_body = match &answer {
+            Ok(received) => Ok(Response::from_parts(received.head.clone(), full(Bytes::new()))),
+            Err(refusal) => Err(refusal.clone()),
+        };
+        let (response, _) = conclude(&upstream, (without_body, summary), log_entry, arrived);
+
+        match answer {
+            Ok(mut received) => {
+                // Store the headers as a direct caller would have got them.
+                received.head = response.into_parts().0;
+                (Outcome { warning, ..received.outcome(&judgement) }, Some(received))
+            }
+            Err(refusal) => (refusal_outcome(&refusal), None),
+        }
+    }
+
+    /// Warns if a write has succeeded although its response looks like an error. The route's `success_status` turns that off.
+    fn warning(&self) -> Option<String> {
+        let received = self.answer.as_ref().ok()?;
+        let route = &self.call.params.route;
+        let is_llm_call = route.usage.is_some();
+        let is_plain_write = !self.call.only_reads() && !is_llm_call && route.success_status.is_none();
+        if !is_plain_write || !self.is_success() || self.judgement.verdict != Verdict::SUCCESS {
+            return None;
+        }
+        let excerpt = error_excerpt(self.call.upload.data().unwrap_or_default(), &received.decoded()?)?;
+        Some(format!("the response looks like an error: {excerpt}"))
+    }
+}
+
+pub fn refusal_outcome(refusal: &Refusal) -> Outcome {
+    Outcome {
+        reason: refusal.reason.code().to_owned(),
+        message: refusal.message.clone(),
+        ..Outcome::default()
+    }
+}
