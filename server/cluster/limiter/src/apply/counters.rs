@@ -116,7 +116,7 @@ impl Limiter {
     /// Whether granting the request would create a new counter in the limit of `demand`.
     fn needs_new_counter(&self, acquire: &Acquire, demand: &Demand) -> bool {
         let Some(state) = self.resources.get(&acquire.resource) else { return false };
-        let budget = budget_of(&state.definition, &acquire.consumer);
+        let budget = budget_of(&state.effective, &acquire.consumer);
         demand.fits && state.lacks_counter(demand.limit, &demand.scope_value, &acquire.consumer, budget)
     }
 
@@ -131,7 +131,7 @@ impl Limiter {
             };
             // Only counters per key, consumer or subject can be dropped. Check for them first, because `get_mut` copies a
             // resource that a snapshot shares.
-            if self.resources.get(&name).is_some_and(ResourceState::has_scoped)
+            if self.resources.get(&name).is_some_and(ResourceState::has_scoped_counters)
                 && let Some(state) = self.resources.get_mut(&name)
             {
                 let before = state.counter_memory();

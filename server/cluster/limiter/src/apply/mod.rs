@@ -214,7 +214,7 @@ impl Limiter {
         for chunk in commands.chunks(READ_AHEAD) {
             // Prefetch memory for these commands, and for the old permits that their grants may evict. This affects only speed.
             self.read_ahead(chunk.iter());
-            let evicted = self.permits.surplus_after(chunk.len());
+            let evicted = self.permits.evicted_after(chunk.len());
             self.resources.prefetch_for_eviction(evicted.map(|permit| &permit.resource));
             for command in chunk {
                 answers.push(self.apply_command(command));
@@ -228,8 +228,8 @@ impl Limiter {
     /// affect any result.
     pub fn read_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command> + Clone) {
         let next = commands.take(READ_AHEAD);
-        self.resources.fetch(next.clone().filter_map(requested_resource));
-        self.request_ids.fetch(next.filter_map(request_id));
+        self.resources.prefetch(next.clone().filter_map(requested_resource));
+        self.request_ids.prefetch(next.filter_map(request_id));
     }
 
     /// Returns the denial or error for a permit request that would fail. Such a request changes no state, so the leader can
@@ -272,7 +272,7 @@ impl Limiter {
 
     /// Describes a resource for the API. For a template, this includes the number of its instances.
     fn stored(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
-        StoredResource { instances: self.templates.instances_of(&state.definition.name), ..state.stored(now) }
+        StoredResource { instances: self.templates.instances_of(&state.effective.name), ..state.stored(now) }
     }
 
     /// Returns a page of at most `max` resources in name order, and whether more follow. The names sort after `after`, start with
@@ -311,7 +311,7 @@ impl Limiter {
         Totals {
             resources: self.resources.len() as u64,
             permits_live: self.permits.len() as u64,
-            permits_leased: self.permits.leased() as u64,
+            permits_leased: self.permits.leased_count() as u64,
             leases_expired: self.leases_expired,
             results: self.result_ends.len() as u64,
             result_bytes: self.result_ends.bytes(),
@@ -377,7 +377,7 @@ impl Limiter {
             return Err(Corrupt(format!("{} bytes too many", bytes.len() - decoder.position())));
         }
         if let Some(state) = limiter.resources.iter().find(|state| !state.is_consistent()) {
-            let name = &state.definition.name;
+            let name = &state.effective.name;
             return Err(Corrupt(format!("the counters of {name} are not those of its limits")));
         }
         // Rebuild the indexes, which snapshots do not contain.

@@ -3,6 +3,9 @@
 //! Throughout, `params` holds the limit's definition and the *dispatch tolerance*: the longest time from a grant until its call
 //! reaches the vendor. A fixed window's *anchor* says where its windows begin, such as at midnight or with the first request.
 
+mod arrival;
+mod vendor_quota;
+
 use minicbor::{Decode, Encode};
 
 use super::{
@@ -17,7 +20,7 @@ use super::{
     sliding_window::SlidingWindowCounter,
     token_bucket::{self, TokenBucketCounter},
 };
-use crate::model::{Anchor, ClusterTime, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp};
+use crate::model::{Anchor, FixedWindow, LeakyBucket, LimitKind, Nanos, SlidingWindow, Stamp};
 
 /// The state of one rate limit for one key, consumer or subject, or for the whole resource. Callers must pass timestamps that
 /// never go backwards, and the parameters with which the counter was created or to which it was last carried over.
@@ -175,101 +178,6 @@ impl RateCounter {
         debit.position = DebitPosition::Settled;
     }
 
-    /// Tells the counter that feedback about this debit's call is expected. Only two kinds of counter react:
-    ///
-    /// A window that opens with the first request stops assuming that the call reaches the vendor. A sliding window starts to
-    /// keep its recent history, for comparison with the remaining quota that the vendor reports.
-    pub fn expect_report(&mut self, debit: &Debit) {
-        match self {
-            RateCounter::FirstRequestWindow(counter) => counter.await_arrival(debit.position),
-            RateCounter::SlidingWindow(counter) => counter.keep_history(),
-            _ => {}
-        }
-    }
-
-    /// Only affects windows that open with the first request. If this debit opened the window, the counter assumes that the call
-    /// also opens the vendor's window, until the call's outcome is reported.
-    pub fn presume_arrival(&mut self, params: CounterParams, debit: &Debit) {
-        if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) =
-            (self, KindParams::of(params))
-        {
-            counter.presume_arrival(kind_params, debit.position);
-        }
-    }
-
-    /// Records that the outcome of this debit's call was reported, which ends the assumption of `presume_arrival`.
-    pub fn note_report(&mut self, debit: &Debit) {
-        if let RateCounter::FirstRequestWindow(counter) = self {
-            counter.note_report(debit.position);
-        }
-    }
-
-    /// Sets whether a token bucket holds back capacity for calls that reach the vendor late. Other counters ignore this.
-    pub fn expect_late_calls(&mut self, expects: bool) {
-        if let RateCounter::TokenBucket(counter) = self {
-            counter.expect_late_calls(expects);
-        }
-    }
-
-    /// Records that the vendor served this debit's call. The call arrived by the time `by` or, if that is `None`, within the
-    /// tolerance.
-    pub fn note_arrival(
-        &mut self,
-        params: CounterParams,
-        debit: &Debit,
-        by: Option<ClusterTime>,
-        now: Stamp,
-    ) {
-        if let (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) =
-            (self, KindParams::of(params))
-        {
-            counter.note_arrival(kind_params, debit.position, by, now.cluster);
-        }
-    }
-
-    /// Records that the call for which `debit` was made has ended. `by` is the latest time at which it can have reached the
-    /// vendor. A sliding window then counts the call until one period after that time. Other counters ignore this.
-    pub fn note_end(&mut self, params: CounterParams, debit: &Debit, by: ClusterTime, now: Stamp) {
-        if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(kind_params)) =
-            (self, KindParams::of(params))
-        {
-            counter.note_end(kind_params, debit.position, debit.amount, by, now.cluster);
-        }
-    }
-
-    /// Makes a sliding window count all existing debits for longer, by the duration `late`. Use it if their calls may reach the
-    /// vendor that much later than the dispatch tolerance allows. Other counters ignore this.
-    pub fn count_longer(&mut self, params: CounterParams, late: Nanos) {
-        if let (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(kind_params)) =
-            (self, KindParams::of(params))
-        {
-            counter.count_longer(kind_params, late);
-        }
-    }
-
-    /// The highest remaining quota that we expect the vendor to report in its response to a call granted at the time `then`,
-    /// assuming that nobody else uses the account.
-    ///
-    /// It is the amount available now, minus the capacity that was freed after `then`. Returns `None` if the counter's history
-    /// does not reach back that far.
-    pub fn available_to(&self, params: CounterParams, then: Stamp, now: Stamp) -> Option<i64> {
-        let age = now.cluster.since(then.cluster);
-        let freed_since = match (self, KindParams::of(params)) {
-            (RateCounter::TokenBucket(counter), KindParams::TokenBucket(kind_params)) => {
-                return Some(counter.tokens_at_vendor(kind_params.bucket, age, now.cluster));
-            }
-            (RateCounter::SlidingWindow(counter), KindParams::SlidingWindow(kind_params)) => {
-                if !counter.has_history_of(kind_params, then.cluster, now.cluster) {
-                    return None;
-                }
-                counter.expired_between(kind_params, then.cluster, now.cluster)
-            }
-            // A fixed window frees nothing before it ends, and a leaky bucket has no quota to compare.
-            _ => 0,
-        };
-        Some(self.available(params, now).saturating_sub(i64::try_from(freed_since).unwrap_or(i64::MAX)))
-    }
-
     /// The amount that could be granted now. Negative if the counter is overdrawn, for example because a call cost more than its
     /// permit reserved.
     pub fn available(&self, params: CounterParams, now: Stamp) -> i64 {
@@ -281,45 +189,6 @@ impl RateCounter {
     pub fn used(&self, params: CounterParams, now: Stamp) -> u64 {
         let used = dispatch!(self, params, |counter, kind_params| counter.used(kind_params, now));
         saturating_u64(used)
-    }
-
-    /// Whether a call granted at the time `then` certainly reached the vendor in the current window. If not, the remaining quota
-    /// in the vendor's response may describe an earlier window. Always true for sliding windows and buckets.
-    pub fn is_of_this_window(&self, params: CounterParams, then: Stamp, now: Stamp) -> bool {
-        match (self, KindParams::of(params)) {
-            (Self::CalendarWindow(counter), KindParams::CalendarWindow(kind_params)) => {
-                counter.began_before(kind_params, then.wall, now.wall)
-            }
-            (Self::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) => {
-                counter.contains_grant(kind_params, then.cluster, now.cluster)
-            }
-            _ => true,
-        }
-    }
-
-    /// How long to hold back calls after the vendor reports that this limit is exhausted.
-    ///
-    /// For a fixed window, the wait lasts until the window ends. For a bucket, it lasts until one unit is refilled. For a sliding
-    /// window, it is a tenth of the period. That is a guess, because we do not know when other users of the account made their
-    /// calls.
-    pub fn exhausted_for(&self, params: CounterParams, now: Stamp) -> Nanos {
-        let time_per_unit = |amount: u64, period: Nanos| Nanos(period.0.div_ceil(amount.max(1)));
-        match (self, KindParams::of(params)) {
-            (Self::CalendarWindow(counter), KindParams::CalendarWindow(kind_params)) => {
-                counter.ends_in(kind_params, now.wall)
-            }
-            (Self::SlidingWindow(_), KindParams::SlidingWindow(kind_params)) => {
-                Nanos(kind_params.window.period.0 / 10)
-            }
-            (Self::TokenBucket(_), KindParams::TokenBucket(kind_params)) => {
-                time_per_unit(kind_params.bucket.refill_amount, kind_params.bucket.refill_period)
-            }
-            (Self::LeakyBucket(_), KindParams::LeakyBucket(bucket)) => {
-                time_per_unit(bucket.amount, bucket.period)
-            }
-            // A window that opens with the first request is unused again when it closes.
-            _ => self.fresh_in(params, now),
-        }
     }
 
     /// The time until the counter is back in its unused state, assuming no more debits. Zero if and only if the counter cannot be

@@ -34,7 +34,7 @@ pub struct ReserveDebit {
 impl ReserveDebit {
     /// Converts the amount that was taken from a budget's reserve to a `Debit`. Do not use it for token buckets, which record
     /// that amount in fractions of a token.
-    pub(crate) fn units(&self) -> Debit {
+    pub(crate) fn to_debit(&self) -> Debit {
         Debit { amount: self.parts as u64, position: self.position }
     }
 }
@@ -147,7 +147,7 @@ impl RateCounter {
                 counter.refund_parts(bucket, covered.position, surplus.cast_unsigned(), now.cluster);
             }
             _ => {
-                let mut debit = covered.units();
+                let mut debit = covered.to_debit();
                 let corrected_amount = debit.amount - surplus as u64;
                 self.correct(params, &mut debit, corrected_amount, now);
             }

@@ -44,7 +44,7 @@ pub struct SlidingWindowCounter {
     /// Whether expired sub-buckets are kept for a while, to compare our past usage with the remaining quota that the vendor
     /// reports.
     #[cbor(n(2), default, skip_if = "std::ops::Not::not")]
-    remembers: bool,
+    keeps_history: bool,
 }
 
 /// The amount granted in the time interval `[index · width, (index + 1) · width)`.
@@ -107,14 +107,14 @@ impl SlidingWindowCounter {
 
     /// Drops the expired sub-buckets that need not be kept. Called before a sub-bucket is added.
     fn drop_unneeded(&mut self, params: Params<'_>, now: ClusterTime) {
-        let kept_after_expiry = if self.remembers { params.history_length() } else { Nanos::ZERO };
+        let kept_after_expiry = if self.keeps_history { params.history_length() } else { Nanos::ZERO };
         self.drop_expired(params, kept_after_expiry, now);
     }
 
     /// Makes the window keep its expired usage for a while from now on. That history is needed to compare our own count with the
     /// remaining quota that the vendor reports.
     pub(super) fn keep_history(&mut self) {
-        self.remembers = true;
+        self.keeps_history = true;
     }
 
     /// The amount of usage that left the sliding window between the times `then` and `now`. The result may be too low if the
@@ -310,7 +310,7 @@ impl Counter for SlidingWindowCounter {
         if old.width_ns() == new.width_ns() {
             return unexpired;
         }
-        let mut carried = SlidingWindowCounter { remembers: self.remembers, ..Self::default() };
+        let mut carried = SlidingWindowCounter { keeps_history: self.keeps_history, ..Self::default() };
         for sub in unexpired.sub_buckets {
             let last_instant = sub.index.saturating_add(1).saturating_mul(old.width_ns()) - 1;
             carried.add_to_newest(new.index_of(ClusterTime(last_instant).min(now.cluster)), sub.used);

@@ -118,9 +118,9 @@ impl Limiter {
         let problem = self.why_never_granted(work, step, now)?;
         let mut call = acquire(step, &work.consumer, Label::default());
         // Make the cost explicit, because several calls are simulated as one request with their total cost.
-        call.cost = operations::cost(&state.definition, &call);
-        let too_small_limit = scaling::first_too_small_limit(&state.definition, &call).cloned();
-        scaling::remove_unsimulated_amounts(&state.definition, &mut call);
+        call.cost = operations::cost(&state.effective, &call);
+        let too_small_limit = scaling::first_too_small_limit(&state.effective, &call).cloned();
+        scaling::remove_unsimulated_amounts(&state.effective, &mut call);
         let impossible = problem.map(|problem| Impossible { limit: too_small_limit, problem });
         Ok(CallGroup { impossible, ..CallGroup::new(call, step.calls, step.call_duration) })
     }

@@ -114,7 +114,7 @@ impl<'a> Simulation<'a> {
 
     fn install_scaled_limits(&mut self, groups: &mut [CallGroup]) {
         let now = self.now;
-        let scaled = scaled_definition(&self.original.definition, self.subjects, groups);
+        let scaled = scaled_definition(&self.original.effective, self.subjects, groups);
         let log_version = self.copy.log_version();
         if let Some(state) = self.copy.resources.get_mut(self.name) {
             // Install the scaled limits. The copy needs no generation (revision number).
@@ -141,7 +141,7 @@ impl<'a> Simulation<'a> {
     /// Finds the slots that the calls need: one pool of slots for each concurrency limit that applies.
     fn assign_pools(&mut self, group: &mut CallGroup) {
         group.pools.clear();
-        for (position, limit) in self.original.definition.limits.iter().enumerate() {
+        for (position, limit) in self.original.effective.limits.iter().enumerate() {
             let Acquire { operation, key, consumer, .. } = &group.call;
             if limit.shadow || !operations::applies(&limit.operations, operation) {
                 continue;
@@ -258,9 +258,9 @@ impl<'a> Simulation<'a> {
     /// Converts a call's real duration to its duration in the simulation. The simulation may multiply the windows and the
     /// dispatch tolerance by a factor, so the duration is multiplied by the same factor as the tolerance.
     fn scaled_duration(&self, call_duration: Nanos) -> Nanos {
-        let tolerance = self.original.definition.dispatch_tolerance.0;
+        let tolerance = self.original.effective.dispatch_tolerance.0;
         let scaled_tolerance =
-            self.copy.resources.get(self.name).map_or(0, |state| state.definition.dispatch_tolerance.0);
+            self.copy.resources.get(self.name).map_or(0, |state| state.effective.dispatch_tolerance.0);
         Nanos(call_duration.0.saturating_mul(scaled_tolerance.checked_div(tolerance).unwrap_or(1)))
     }
 

@@ -40,12 +40,12 @@ impl SlotPool {
         subjects: u64,
         now: ClusterTime,
     ) -> Option<SlotPool> {
-        let limit = &state.definition.limits[position];
+        let limit = &state.effective.limits[position];
         let concurrency = limit.kind.concurrency()?;
         // Each subject has its own slots, so the pool holds one copy of them per subject.
         let copies = if limit.scope == Scope::Subject { subjects } else { 1 };
         let scope_values = match limit.scope {
-            Scope::Key if scope_value.is_empty() => state.definition.keys.clone(),
+            Scope::Key if scope_value.is_empty() => state.effective.keys.clone(),
             _ => vec![scope_value.clone()],
         };
         let mut pool = SlotPool {
@@ -156,7 +156,7 @@ impl SlotHolders {
         consumer: &Label,
         now: ClusterTime,
     ) -> SlotHolders {
-        let definition = &state.definition;
+        let definition = &state.effective;
         let limit_state = &state.limits[position];
         let mut holders = SlotHolders {
             all_ends: slot_ends(&limit_state.counters, scope_value, now),

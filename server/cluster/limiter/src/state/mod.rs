@@ -24,9 +24,10 @@ pub(crate) use collections::{
     team_index::TeamIndex,
 };
 pub(crate) use health::{
-    availability::{Availability, Gate},
+    availability::Availability,
     circuit_evidence::OpenCalls,
     conditions::{Conditions, EndedCall, GrantedCall},
+    gate::Gate,
     pace::Pace,
     rates::{Rates, ramp_of},
     restricted_scope::StatedWait,

@@ -198,7 +198,7 @@ pub(crate) fn choose_key(
     now: Stamp,
     plan: &mut Plan,
 ) -> Result<(), Denial> {
-    let resource = &*state.definition;
+    let resource = &*state.effective;
     let budget_context = BudgetContext::of(resource, &acquire.consumer);
     let cost = operations::cost(resource, acquire);
     let mut demands = Demands::new();

@@ -17,12 +17,12 @@ impl Limiter {
         let state = self.resources.at(position);
         let caller = CallLabels::from_request(acquire, &acquire.key);
         let mut demands = Demands::new();
-        request::collect_demands(&state.definition, &caller, acquire.cost, &acquire.amounts, &mut demands);
+        request::collect_demands(&state.effective, &caller, acquire.cost, &acquire.amounts, &mut demands);
 
         // The denial is already known. This call only marks the demands that fit.
         let _ = evaluate(state, &mut demands, None, Gate::Open, self.now);
         // Debit only rate limits, and take no concurrency slots.
-        let limits = &state.definition.limits;
+        let limits = &state.effective.limits;
         demands.retain(|demand| demand.fits && limits[demand.limit].kind.concurrency().is_none());
 
         // The client receives the denial, whatever the result of this grant is.

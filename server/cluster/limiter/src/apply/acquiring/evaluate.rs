@@ -85,7 +85,7 @@ fn mark_fitting_demands(
             budget_wait = Some((budget_opens_in.max(allowed_in), BudgetCause::Schedule));
         }
         let blocks_request = !demand.fits || budget_wait.is_some();
-        if blocks_request && !state.definition.limits[demand.limit].shadow {
+        if blocks_request && !state.effective.limits[demand.limit].shadow {
             exhausted.push(describe_exhausted(state, demand, room_in, budget_wait, now));
         }
     }
@@ -97,7 +97,7 @@ fn mark_fitting_demands(
 /// After the vendor reports a limit as exhausted, that limit grants at a reduced rate for a while, its *pace*. The reason is
 /// `Paced` if the pace causes the wait, and otherwise `LimitExhausted`.
 fn reason_for_limit(state: &ResourceState, bottleneck: &ExhaustedLimit, now: Stamp) -> DenialReason {
-    if let Some(index) = state.definition.limits.iter().position(|limit| limit.name == bottleneck.limit)
+    if let Some(index) = state.effective.limits.iter().position(|limit| limit.name == bottleneck.limit)
         && let Some(pace) = state.limits[index].reported.pace(&bottleneck.scope_value, now.cluster)
         && pace.next_in == bottleneck.retry_after
     {
@@ -116,7 +116,11 @@ pub(crate) fn available(state: &ResourceState, demand: &Demand, now: Stamp) -> i
         },
         Counters::Slots(counters) => match (params.kind.concurrency(), counters.get(&demand.scope_value)) {
             (Some(concurrency), Some(slots)) => {
-                let usable = state.limits[demand.limit].in_use(concurrency, &demand.scope_value, now.cluster);
+                let usable = state.limits[demand.limit].usable_concurrency(
+                    concurrency,
+                    &demand.scope_value,
+                    now.cluster,
+                );
                 slots.available(&usable, now.cluster)
             }
             // Without a counter, no slot is taken.
@@ -160,12 +164,12 @@ fn next_free_slot_at(
     scope_value: &Label,
     at: ClusterTime,
 ) -> Option<ClusterTime> {
-    let usable = limit.in_use(concurrency, scope_value, at);
+    let usable = limit.usable_concurrency(concurrency, scope_value, at);
     let slot_free_at = slots.earliest(&usable, at);
-    match limit.lowered(scope_value, at) {
+    match limit.slot_reduction(scope_value, at) {
         // If the reduction ends before a slot becomes free, all slots are usable from its end.
-        Some((_, reduction_ends_at)) if slot_free_at > Some(reduction_ends_at) => {
-            slots.earliest(concurrency, reduction_ends_at)
+        Some(reduction) if slot_free_at > Some(reduction.until) => {
+            slots.earliest(concurrency, reduction.until)
         }
         _ => slot_free_at,
     }
@@ -189,7 +193,7 @@ fn time_until_all_allow(
         let at = now.after(total_wait);
         let mut further_wait = budget_context.map_or(Nanos::ZERO, |budgets| budgets.opens_in(at));
         for demand in demands {
-            if state.definition.limits[demand.limit].shadow {
+            if state.effective.limits[demand.limit].shadow {
                 continue;
             }
             further_wait = further_wait.max(time_until_room(state, demand, at));
@@ -220,7 +224,7 @@ fn describe_exhausted(
     budget: Option<(Nanos, BudgetCause)>,
     now: Stamp,
 ) -> ExhaustedLimit {
-    let limit = &state.definition.limits[demand.limit];
+    let limit = &state.effective.limits[demand.limit];
     let (allowed_in, cause) = budget.unzip();
     let is_blocked_by_vendor =
         !state.limits[demand.limit].reported.held_for(&demand.scope_value, now.cluster).is_zero();

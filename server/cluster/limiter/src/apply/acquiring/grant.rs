@@ -56,7 +56,7 @@ impl Limiter {
         let state = self.resources.at_mut(plan.position);
         // A permit needs a lease if it holds a slot, or if identical requests may wait for its result (it is coalesced).
         let is_coalesced = coalesce_key.is_some();
-        let leased = is_coalesced || demands.iter().any(|demand| is_enforced_slot(&state.definition, demand));
+        let leased = is_coalesced || demands.iter().any(|demand| is_enforced_slot(&state.effective, demand));
         if leased {
             check_room_for_lease(&self.permits, acquire.team, lease_quota)?;
         }
@@ -71,11 +71,11 @@ impl Limiter {
         // Choose the permit's id and its end.
         self.permits_granted += 1;
         let id = PermitId(self.permits_granted);
-        let mut lease = lease_duration(&state.definition, demands, acquire.lease);
+        let mut lease = lease_duration(&state.effective, demands, acquire.lease);
         if lease.is_none() && is_coalesced {
             lease = Some(acquire.lease.unwrap_or(COALESCED_LEASE_DEFAULT));
         }
-        let mut new_permit = NewPermit::new(id, &state.definition, lease, leased, demands.len(), now.cluster);
+        let mut new_permit = NewPermit::new(id, &state.effective, lease, leased, demands.len(), now.cluster);
 
         // Debit the limits, and account for the memory of new counters.
         debit_limits(state, &acquire.consumer, demands, &mut new_permit, self.log_version, now);
@@ -91,12 +91,17 @@ impl Limiter {
         }
 
         // Count the grant in the statistics, the circuit breakers and the restrictions.
-        self.last_entry.record_quota_usage(acquire, &state.definition, demands, now.cluster);
-        self.last_entry.calls.push(granted_call(acquire, &state.definition, demands, now.cluster));
-        let cost = operations::cost(&state.definition, acquire);
+        self.last_entry.record_quota_usage(acquire, &state.effective, demands, now.cluster);
+        self.last_entry.calls.push(granted_call(acquire, &state.effective, demands, now.cluster));
+        let cost = operations::cost(&state.effective, acquire);
         let granted = GrantedCall { permit: id, cost, lease_end: leased.then_some(lease_end) };
-        let circuit_changes =
-            state.conditions.granted(&state.definition, &plan.key, granted, self.log_version, now.cluster);
+        let circuit_changes = state.conditions.record_grant(
+            &state.effective,
+            &plan.key,
+            granted,
+            self.log_version,
+            now.cluster,
+        );
         let caller = CallLabels::from_request(acquire, &plan.key);
         charge_restrictions(state, &caller, id, cost, self.log_version, now.cluster);
         if self.log_version >= LogVersion::CONTROLLER_RESTRICTS {
@@ -106,7 +111,7 @@ impl Limiter {
         let grant = Grant {
             permit: id,
             key: std::mem::take(&mut plan.key),
-            use_within: use_within(&state.definition, demands, self.log_version),
+            use_within: use_within(&state.effective, demands, self.log_version),
             lease: if leased { lease } else { None },
             slots: granted_slots(state, demands, &holds, id),
             usage: usage_after_debit(state, demands, now),
@@ -117,7 +122,7 @@ impl Limiter {
         if needs_record {
             let permit = Permit {
                 // Share the definition's copy of the name, so that the request's copy can be freed.
-                resource: state.definition.name.clone(),
+                resource: state.effective.name.clone(),
                 granted_at: now.cluster,
                 ends_at,
                 leased,
@@ -170,10 +175,10 @@ impl Limiter {
 
 /// Checks that the cluster, and the `quota` of the requesting team, have room for another lease.
 fn check_room_for_lease(permits: &Permits, team: Option<TokenId>, quota: u64) -> Result<(), CommandError> {
-    if permits.leased() >= MAX_LEASED_IN_ALL {
+    if permits.leased_count() >= MAX_LEASED_IN_ALL {
         return Err(CommandError::TooManyLeases { max: MAX_LEASED_IN_ALL as u64 });
     }
-    if team.is_some_and(|team| permits.leased_by(team) >= quota) {
+    if team.is_some_and(|team| permits.leased_count_of(team) >= quota) {
         return Err(CommandError::TokenQuotaExceeded { of: TokenQuota::Leases, max: quota });
     }
     Ok(())
@@ -189,13 +194,13 @@ fn charge_restrictions(
     now: ClusterTime,
 ) {
     // Before `CONTROLLER_RESTRICTS`, the limiter tracks slowdowns after vendor refusals itself.
-    if let Some(refused) = state.refused.get_mut() {
-        let recovery = state.definition.feedback.pace_recovery;
-        refused.granted(&caller.scope(), permit, cost, recovery, (log_version, now));
+    if let Some(refused) = state.legacy_refused.get_mut() {
+        let recovery = state.effective.feedback.pace_recovery;
+        refused.record_grant(&caller.scope(), permit, cost, recovery, (log_version, now));
     }
     // From that version on, the leader's controller decides them.
     if log_version >= LogVersion::CONTROLLER_RESTRICTS && !state.restrictions.is_empty() {
-        state.restrictions.granted(&caller.scope_with_endpoint(), cost, now);
+        state.restrictions.record_grant(&caller.scope_with_endpoint(), cost, now);
     }
 }
 
@@ -222,7 +227,7 @@ fn make_room_for_counters(
     demands: &mut [Demand],
     now: Stamp,
 ) -> Result<(), CommandError> {
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     for demand in demands.iter_mut().filter(|demand| demand.fits) {
         let limit = &definition.limits[demand.limit];
         let params = counter_params_of(definition, limit);
@@ -297,10 +302,10 @@ fn granted_slots(
     permit: PermitId,
 ) -> SmallVec<[Slot; 1]> {
     let mut slots = SmallVec::new();
-    for demand in demands.iter().filter(|demand| is_enforced_slot(&state.definition, demand)) {
+    for demand in demands.iter().filter(|demand| is_enforced_slot(&state.effective, demand)) {
         let id = state.limits[demand.limit].id;
         let Some(hold) = holds.iter().find(|hold| hold.limit == id) else { continue };
-        let limit = state.definition.limits[demand.limit].name.clone();
+        let limit = state.effective.limits[demand.limit].name.clone();
         // The generation must grow with each new holder of the slot, as permit ids do.
         let generation = if crate::seeded_bug!("generation-in-a-byte") { permit.0 & 0xff } else { permit.0 };
         slots.push(Slot { limit, index: hold.index, generation });
@@ -312,7 +317,7 @@ fn granted_slots(
 fn usage_after_debit(state: &ResourceState, demands: &[Demand], now: Stamp) -> SmallVec<[LimitUsage; 4]> {
     let mut usage = SmallVec::with_capacity(demands.len());
     for demand in demands {
-        let limit = &state.definition.limits[demand.limit];
+        let limit = &state.effective.limits[demand.limit];
         usage.push(LimitUsage {
             limit: limit.name.clone(),
             amount: state.amount(demand.limit, &demand.scope_value, now.cluster),

@@ -25,7 +25,7 @@ impl Headroom {
     pub(crate) fn of(state: &ResourceState, demands: &[Demand], now: Stamp) -> Headroom {
         let mut least = Headroom::FULL;
         for demand in demands {
-            let limit = &state.definition.limits[demand.limit];
+            let limit = &state.effective.limits[demand.limit];
             if limit.scope != Scope::Key || limit.shadow {
                 continue;
             }

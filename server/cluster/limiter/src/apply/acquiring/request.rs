@@ -138,8 +138,8 @@ pub(crate) fn group_gate(
 ) -> Gate {
     if !state.restrictions.is_empty() {
         state.restrictions.gate(&caller.scope_with_endpoint(), is_retry, now)
-    } else if !state.refused.is_empty() {
-        state.refused.gate(&caller.scope(), now)
+    } else if !state.legacy_refused.is_empty() {
+        state.legacy_refused.gate(&caller.scope(), now)
     } else {
         Gate::Open
     }

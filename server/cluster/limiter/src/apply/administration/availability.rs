@@ -61,7 +61,7 @@ impl Limiter {
         key: &Label,
     ) -> Result<&mut ResourceState, CommandError> {
         let position = self.resources.find(name).ok_or(CommandError::ResourceNotFound)?;
-        request::check_key(&self.resources.at(position).definition, key).map_err(CommandError::Invalid)?;
+        request::check_key(&self.resources.at(position).effective, key).map_err(CommandError::Invalid)?;
         Ok(self.resources.at_mut(position))
     }
 

@@ -37,7 +37,7 @@ impl Limiter {
         }
         match self.resources.get(name) {
             Some(state) => state.template(),
-            None => self.state_or_template(name).map(|template| &template.definition.name),
+            None => self.state_or_template(name).map(|template| &template.effective.name),
         }
     }
 
@@ -121,7 +121,7 @@ impl Limiter {
             self.resources.names_after(Some(name)).take_while(|other| name.is_template_for(other));
         for candidate in std::iter::once(name).chain(names_under_template) {
             if let Some(state) = self.current(candidate)
-                && state.template() == Some(&template.definition.name)
+                && state.template() == Some(&template.effective.name)
                 && !state.equals_new_instance(template, self.now)
             {
                 return Some(candidate);
@@ -243,11 +243,13 @@ impl Limiter {
             let Some((template, last_visited)) = self.templates.progress() else { return };
             let next = self.resources.names_after(Some(last_visited)).next();
             let next = next.filter(|name| template.is_template_for(name)).cloned();
-            if let Some(name) = &next {
-                self.apply_pending_template_changes(name);
+            match next {
+                Some(name) => {
+                    self.apply_pending_template_changes(&name);
+                    self.templates.advance_to(name);
+                }
+                None => self.templates.finish_oldest_change(),
             }
-            // `None` marks the change as complete.
-            self.templates.advance(next);
         }
     }
 
@@ -271,7 +273,7 @@ impl Limiter {
         let Some(template) = self.template_for(&name) else { return };
         let Some(mut instance) = state.instance.clone() else { return };
         // A template that sets no rules for its instances has the default rules.
-        let rules = template.definition.instances.unwrap_or_default();
+        let rules = template.effective.instances.unwrap_or_default();
         let is_idle = now.cluster.since(instance.used_at) >= rules.idle_timeout;
         // Keep an instance while a proxy watches it for invalidations of cached responses.
         if is_idle
@@ -341,8 +343,8 @@ impl Limiter {
         template: &ResourceState,
         team: Option<TokenId>,
     ) -> Result<(), CommandError> {
-        let name = &template.definition.name;
-        let max = template.definition.instances.unwrap_or_default().max;
+        let name = &template.effective.name;
+        let max = template.effective.instances.unwrap_or_default().max;
         if self.templates.instances_of(name) >= u64::from(max) {
             return Err(CommandError::TooManyInstances { template: name.clone(), max });
         }

@@ -172,7 +172,7 @@ impl Limiter {
 
     /// Stores a resource with a new definition. If it is a template, its instances follow.
     fn store_definition(&mut self, state: ResourceState) {
-        let name = state.definition.name.clone();
+        let name = state.effective.name.clone();
         if name.is_template() {
             self.queue_template_change(&name, TemplateEvent::Defined(Shared::new(state.clone())));
         }
@@ -215,18 +215,18 @@ impl Limiter {
     fn add_to_indexes(&mut self, state: &ResourceState) {
         self.counter_bytes.change(CounterMemory::default(), state.counter_memory());
         // Count one resource against its creator's quota.
-        self.created.add(state.created_by, state.definition.name.clone(), 1);
+        self.created.add(state.created_by, state.effective.name.clone(), 1);
         self.templates.add(state);
         if state.instance.is_none() {
-            self.defined.insert(state.definition.name.clone(), ());
+            self.defined.insert(state.effective.name.clone(), ());
         }
     }
 
     fn remove_from_indexes(&mut self, state: &ResourceState) {
         self.counter_bytes.change(state.counter_memory(), CounterMemory::default());
-        self.created.remove(state.created_by, &state.definition.name);
+        self.created.remove(state.created_by, &state.effective.name);
         self.templates.remove(state);
-        self.defined.remove(&state.definition.name);
+        self.defined.remove(&state.effective.name);
     }
 }
 

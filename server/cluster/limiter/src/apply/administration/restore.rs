@@ -95,7 +95,7 @@ impl Limiter {
     /// Makes the staged resources live, and adds the access tokens from `head`, the backup's header.
     fn install(&mut self, head: &Head, staging: Staging) -> Restored {
         // Estimate what the old cluster's clock would have shown when the restore began.
-        let old_cluster_time = staging.present(head);
+        let old_cluster_time = staging.old_cluster_time(head);
         // The restored counters hold timestamps in the old cluster's time, so this cluster's time jumps ahead to continue it.
         self.now.cluster = self.now.cluster + old_cluster_time.since(staging.began.cluster);
         // Never reuse a permit id, including those that the old cluster has issued after its backup.

@@ -255,7 +255,7 @@ impl<'a> Claim<'a> {
 
     /// The concurrency limit with only the slots that are usable at `time`. Vendor refusals can reduce them temporarily.
     fn usable_concurrency(&self, defined: &Concurrency, time: Stamp) -> Concurrency {
-        self.limit.in_use(defined, &self.demand.scope_value, time.cluster)
+        self.limit.usable_concurrency(defined, &self.demand.scope_value, time.cluster)
     }
 
     /// Whether other consumers must leave this reserve unused: its budget is open, or opens before the calendar window ends.

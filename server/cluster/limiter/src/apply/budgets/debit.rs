@@ -158,7 +158,7 @@ impl Share {
             && let Some(covered) = &debit.covered
             && let Some(counter) = self.reserve_used.get_mut(scope_value)
         {
-            counter.note_end(CounterParams { kind: reserve, ..params }, &covered.units(), arrived_by, now);
+            counter.note_end(CounterParams { kind: reserve, ..params }, &covered.to_debit(), arrived_by, now);
         }
     }
 }

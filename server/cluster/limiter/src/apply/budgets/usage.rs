@@ -79,7 +79,7 @@ fn add_rate_uses<'a>(
         let counter = aligned_with_limit(Some(counter), counters.get(scope_value), params, now);
         table.add(consumer, limit_index, counter.used(params, now));
     }
-    if state.definition.limits[limit_index].scope == Scope::Consumer && !state.definition.budgets.is_empty() {
+    if state.effective.limits[limit_index].scope == Scope::Consumer && !state.effective.budgets.is_empty() {
         for (consumer, counter) in counters.iter() {
             table.add(consumer, limit_index, counter.used(params, now));
         }
@@ -88,16 +88,16 @@ fn add_rate_uses<'a>(
 
 /// The largest fraction of any one limit that a consumer uses, in millionths. `used` holds its use of each limit.
 fn greatest_share(state: &ResourceState, used: &[u64]) -> Option<u128> {
-    let limits = state.definition.limits.iter().zip(used);
+    let limits = state.effective.limits.iter().zip(used);
     limits.map(|(limit, used)| u128::from(*used) * 1_000_000 / u128::from(limit.kind.amount().max(1))).max()
 }
 
 /// Builds one consumer's entry in the report. The fields about waiting requests stay empty, because the limiter has no queue.
 fn figures_of(state: &ResourceState, consumer: &Label, used: &[u64]) -> ConsumerFigures {
-    let limits = state.definition.limits.iter().zip(used).filter(|(_, used)| **used > 0);
+    let limits = state.effective.limits.iter().zip(used).filter(|(_, used)| **used > 0);
     ConsumerFigures {
         consumer: consumer.clone(),
-        budget: budgets::budget_of(&state.definition, consumer).map(|budget| budget.name.clone()),
+        budget: budgets::budget_of(&state.effective, consumer).map(|budget| budget.name.clone()),
         // One count per priority.
         waiting: [0; 3],
         oldest_wait: None,
@@ -113,7 +113,7 @@ pub(crate) fn budgets(
     now: Stamp,
 ) -> Vec<BudgetFigures> {
     let mut figures = Vec::new();
-    for budget in &state.definition.budgets {
+    for budget in &state.effective.budgets {
         let schedule = budget.schedule.as_ref();
         let change = schedule.and_then(|schedule| schedule.next_change(now.wall));
         figures.push(BudgetFigures {
@@ -161,11 +161,11 @@ fn use_of(
     scope_value: &Label,
     now: Stamp,
 ) -> BudgetUse {
-    let limit = &state.definition.limits[limit_index];
+    let limit = &state.effective.limits[limit_index];
     let mut reserve = 0;
     let mut ceiling = 0;
     if let Some((_, defined)) =
-        state.definition.shares_of(limit).find(|(budget, _)| budget.name == share.budget)
+        state.effective.shares_of(limit).find(|(budget, _)| budget.name == share.budget)
     {
         reserve = limit.kind.percent(defined.reserve_percent);
         ceiling = limit.kind.percent(defined.ceiling_percent);
@@ -200,7 +200,7 @@ fn rate_use(
         return (0, 0);
     };
     let Counters::Rate(used) = &share.used else { return (0, 0) };
-    let dispatch_tolerance = state.definition.dispatch_tolerance;
+    let dispatch_tolerance = state.effective.dispatch_tolerance;
     let whole = counters.get(scope_value);
 
     let mut reserve_left = 0;

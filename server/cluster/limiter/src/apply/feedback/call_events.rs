@@ -89,7 +89,7 @@ fn event(
 ) -> CallEvent {
     let call = caller.scope_with_endpoint();
     CallEvent {
-        resource: state.definition.name.clone(),
+        resource: state.effective.name.clone(),
         // The epoch changes when an operator edits or resumes the resource, which makes the controller start afresh.
         epoch: state.epoch(),
         permit: None,
@@ -112,7 +112,7 @@ fn failure(
 ) -> CallFailure {
     let no_answer = VendorAnswer::default();
     let answer = answer.unwrap_or(&no_answer);
-    let feedback = &*state.definition.feedback;
+    let feedback = &*state.effective.feedback;
     let group = FailureScope::of(state, call, answer).group;
     CallFailure {
         kind,
@@ -121,7 +121,7 @@ fn failure(
         limits: limit_uses(state, &call.caller, &group, answer, now),
         group,
         feedback: feedback.clone(),
-        has_breaker: state.definition.circuit_breaker.is_some(),
+        has_breaker: state.effective.circuit_breaker.is_some(),
     }
 }
 
@@ -134,13 +134,13 @@ fn limit_uses(
     now: Stamp,
 ) -> Vec<LimitUse> {
     let mut uses = Vec::new();
-    for (limit_index, limit) in state.definition.limits.iter().enumerate() {
+    for (limit_index, limit) in state.effective.limits.iter().enumerate() {
         // Skip limits that are not enforced, that count another unit than the cost (such as tokens), or that do not apply.
         if limit.shadow || limit.dimension.is_some() || !applies(&limit.operations, caller.operation) {
             continue;
         }
         // Skip a concurrency limit that calls outside the group also use, because lowering it would slow those calls too.
-        if limit.kind.concurrency().is_some() && counts_calls_outside(&state.definition, limit, group) {
+        if limit.kind.concurrency().is_some() && counts_calls_outside(&state.effective, limit, group) {
             continue;
         }
         let Some(scope_value) = caller.scope_value(limit.scope) else { continue };

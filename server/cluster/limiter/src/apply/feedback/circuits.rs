@@ -27,7 +27,7 @@ pub(crate) fn count(
     let is_503 =
         call.outcome == CallOutcome::ServerError && answer.is_some_and(|answer| answer.status == 503);
     let is_refusal = is_503 && has_lower_limit(state, call, now);
-    let ResourceState { definition, conditions, leased, settleable, .. } = state;
+    let ResourceState { effective: definition, conditions, leased, settleable, .. } = state;
     let ended = EndedCall {
         action: call.caller.endpoint_or_operation(),
         permit: call.permit,
@@ -36,7 +36,7 @@ pub(crate) fn count(
         suspends_key,
         open_calls: Some(OpenCalls { leased, settleable, permits }),
     };
-    conditions.ended(definition, call.key, ended, call.log_version, newest_permit, now.cluster)
+    conditions.record_outcome(definition, call.key, ended, call.log_version, newest_permit, now.cluster)
 }
 
 /// Whether the call's concurrency or rate is currently reduced. The controller, which analyses failed calls on the Raft leader,
@@ -47,7 +47,7 @@ fn has_lower_limit(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bo
         for hold in &permit.holds {
             let Some(limit_index) = state.position(hold.limit) else { continue };
             let has_fewer_slots =
-                state.limits[limit_index].restricted.get(&hold.scope_value, now.cluster).is_some();
+                state.limits[limit_index].restricted_slots.get(&hold.scope_value, now.cluster).is_some();
             if has_fewer_slots {
                 return true;
             }
@@ -60,9 +60,9 @@ fn has_lower_limit(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bo
 /// because that caller may have sent its own credential. Nor may it for the last usable key: callers should then see the vendor's
 /// error instead of waiting.
 pub(crate) fn may_suspend_key(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bool {
-    let has_another_usable_key = state.definition.keys.iter().any(|key| {
+    let has_another_usable_key = state.effective.keys.iter().any(|key| {
         key != call.key
-            && !state.conditions.is_key_circuit_tripped(&state.definition, key, now.cluster)
+            && !state.conditions.is_key_circuit_tripped(&state.effective, key, now.cluster)
             && state.availability.gate(key, now.cluster) == Gate::Open
     });
     let is_chosen_by_tollgate = call.stored_permit.is_some_and(|permit| permit.chose_key);

@@ -67,7 +67,7 @@ fn stated_labels(
 ) -> Option<Vec<CallLabel>> {
     let exhausted_limits = answer.exhausted.iter().filter_map(|name| position(state, name));
     let exhausted_limits: Vec<_> = exhausted_limits
-        .map(|index| &state.definition.limits[index])
+        .map(|index| &state.effective.limits[index])
         .filter(|limit| may_apply(limit, call))
         .collect();
     // Ignore the named limits if they are exhausted for only one LLM model, because other models can still be called.
@@ -86,7 +86,7 @@ pub(crate) fn is_of_one_model(call: &ReportedCall, answer: &VendorAnswer) -> boo
 /// Guesses the labels by which the vendor counts calls: returns the labels that all enforced limits of the call depend on. If
 /// no limit applies to the call, uses all enforced limits of the resource.
 fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel> {
-    let enforced = || state.definition.limits.iter().filter(|limit| !limit.shadow);
+    let enforced = || state.effective.limits.iter().filter(|limit| !limit.shadow);
     if enforced().any(|limit| may_apply(limit, call)) {
         shared_labels(enforced().filter(|limit| may_apply(limit, call)))
     } else {

@@ -16,7 +16,7 @@ pub(super) fn debit(
     log_version: LogVersion,
     now: Stamp,
 ) {
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     let limit = &definition.limits[limit_index];
     let Some(refill_time) = limit.kind.full_refill_time() else { return };
     let limit_state = &mut limits[limit_index];

@@ -68,7 +68,7 @@ impl Limiter {
             CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,
             CallTarget::Resource { resource, .. } => resource,
         };
-        self.state_or_template(resource).map(|state| &*state.definition.feedback)
+        self.state_or_template(resource).map(|state| &*state.effective.feedback)
     }
 
     /// Whether there is such a resource, or a template that would create it.
@@ -92,10 +92,10 @@ impl Limiter {
     fn check_report(&self, report: &Report) -> Result<Option<ReleasedCall>, CommandError> {
         check(&report.answer).map_err(CommandError::Invalid)?;
         let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
-        request::check_key(&state.definition, &report.key).map_err(CommandError::Invalid)?;
+        request::check_key(&state.effective, &report.key).map_err(CommandError::Invalid)?;
         // A permit's operation was checked at its grant, so a later redefinition must not invalidate reports about it.
         if report.permit.is_none() {
-            known::check(&state.definition, &report.operation).map_err(CommandError::Invalid)?;
+            known::check(&state.effective, &report.operation).map_err(CommandError::Invalid)?;
         }
         if report.permit.is_some_and(|permit| !self.was_granted(permit)) {
             return Err(CommandError::PermitNotFound);
@@ -138,7 +138,7 @@ impl Limiter {
             if log_version >= LogVersion::REFUSALS_START_NARROW { &report.endpoint } else { &no_endpoint };
         let caller = call_labels(report, stored_permit, released.as_ref(), &key, endpoint);
         // Use the cost of a single call, because one permit may cover many calls.
-        let cost = operations::cost_of(&state.definition, caller.operation);
+        let cost = operations::cost_of(&state.effective, caller.operation);
         let call = ReportedCall {
             arrived_within: None,
             key: &key,
@@ -253,7 +253,7 @@ pub(crate) fn apply_feedback(
             arrival::note_served(state, permit, call.arrived_within, call.log_version, now);
         }
     }
-    if !call.key.is_empty() && !state.definition.keys.contains(call.key) {
+    if !call.key.is_empty() && !state.effective.keys.contains(call.key) {
         // The key was removed, and reports about it no longer matter.
         return Vec::new();
     }
@@ -268,7 +268,7 @@ pub(crate) fn apply_feedback(
         // The slot of an unanswered call is freed after an estimated time. A refusal may mean that this estimate is too short.
         let held_slots = call.stored_permit.is_some_and(|permit| !permit.holds.is_empty());
         if call.outcome == CallOutcome::Throttled && held_slots {
-            state.durations.refused(now.cluster);
+            state.durations.record_refusal(now.cluster);
         }
     }
     if let Some(answer) = answer {

@@ -30,14 +30,14 @@ impl Limiter {
         if *epoch != state.epoch() && !crate::seeded_bug!("stale-restriction-applies") {
             return Err(CommandError::StaleGeneration { current: state.generation });
         }
-        request::check_key(&state.definition, &calls.key).map_err(CommandError::Invalid)?;
+        request::check_key(&state.effective, &calls.key).map_err(CommandError::Invalid)?;
         // Reduced slots are stored with their concurrency limit, and pauses and reduced rates with the resource.
         match restriction {
             Restriction::Slots(reduced) => {
                 let counter =
                     RestrictedCounter { calls: calls.clone(), reduced: reduced.clone(), until: *until };
                 if let Some(limit_index) = position(state, &reduced.limit) {
-                    state.limits[limit_index].restricted.set(counter, now);
+                    state.limits[limit_index].restricted_slots.set(counter, now);
                 }
             }
             Restriction::Pause(_) | Restriction::Rate(_) | Restriction::OwnWaits => {
@@ -52,7 +52,7 @@ impl Limiter {
         let Some(state) = self.resources.get(name) else { return Vec::new() };
         let now = self.now.cluster;
         let mut in_force = state.restrictions.in_force(now);
-        for counter in state.limits.iter().flat_map(|limit| limit.restricted.in_force(now)) {
+        for counter in state.limits.iter().flat_map(|limit| limit.restricted_slots.in_force(now)) {
             in_force.push((
                 counter.calls.clone(),
                 Restriction::Slots(counter.reduced.clone()),
@@ -83,7 +83,7 @@ impl Limiter {
         let now = self.now.max(stamp).cluster;
 
         // The endpoint must be broken for every key that the request may use.
-        for key in candidates(&state.definition, acquire) {
+        for key in candidates(&state.effective, acquire) {
             let call = CallLabels::from_request(acquire, key).scope_with_endpoint();
             let mut pauses = state.restrictions.pauses(&call, now);
             let has_long_been_broken =

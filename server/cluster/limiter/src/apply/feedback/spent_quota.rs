@@ -16,7 +16,7 @@ const ROUNDING: Nanos = Nanos::from_secs(1);
 /// Pauses calls like `call` until the quota resets, if the response says that the quota is used up.
 pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &VendorAnswer, now: Stamp) {
     let Some((spent, permit)) = answer.spent.zip(call.stored_permit) else { return };
-    let settings = &state.definition.feedback;
+    let settings = &state.effective.feedback;
     // Skip the pause if the resource does not trust the vendor's numbers, if an operator has redefined or resumed it since the
     // grant, or if one of its limits already tracks this quota.
     if settings.trusted_percent == 0 || !call.is_current(state) || is_tracked(state, permit, spent, now) {
@@ -33,7 +33,7 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
         state.restrictions.hold(&calls, wait, now.cluster);
     } else if has_operation_or_endpoint {
         // Log versions before 6 store the same pause in a different table.
-        state.refused.pause(&calls, until, &answer.reason, now.cluster);
+        state.legacy_refused.pause(&calls, until, &answer.reason, now.cluster);
     } else {
         // Nothing narrower is known about the call, so pause its whole API key.
         state.availability.pause_for_vendor(call.key, until, &answer.reason);
@@ -46,7 +46,7 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
 fn is_tracked(state: &ResourceState, permit: &Permit, spent: SpentQuota, now: Stamp) -> bool {
     for debited in &permit.debits {
         let Some(limit_index) = state.position(debited.limit) else { continue };
-        let limit = &state.definition.limits[limit_index];
+        let limit = &state.effective.limits[limit_index];
         let Counters::Rate(counters) = &state.limits[limit_index].counters else { continue };
         let Some(counter) = counters.get(&debited.scope_value) else { continue };
 

@@ -35,14 +35,20 @@ pub(crate) fn apply(
                 vendor_block::block_until_room(state, call, answer, now).fully_blocked_keys;
             // Schedule each such key's gradual return to the full rate.
             for (key, until) in fully_blocked_keys {
-                state.conditions.held_back(&state.definition, &key, until, call.log_version, now.cluster);
+                state.conditions.ramp_up_after_pause(
+                    &state.effective,
+                    &key,
+                    until,
+                    call.log_version,
+                    now.cluster,
+                );
             }
         }
         return;
     };
 
     // Stop as few calls as possible: the named limits, or else a group of calls, or else the whole key.
-    let wait = wait.min(state.definition.feedback.longest_wait);
+    let wait = wait.min(state.effective.feedback.longest_wait);
     if names_limits && vendor_block::block_exhausted(state, call, answer, wait, now) == BlockResult::Blocked {
         return;
     }
@@ -60,7 +66,7 @@ pub(crate) fn apply(
     }
     // Pause the calls, and plan a ramp: a gradual return to the full rate after the pause.
     let until = now.cluster + wait;
-    let rates = failure_scope::rates(&state.definition, call, &calls_to_pause);
+    let rates = failure_scope::rates(&state.effective, call, &calls_to_pause);
     let ramp = rates.ramp_after_pause(until, now.cluster);
     let wait = StatedWait { until, reason: answer.reason.clone(), ramp };
     if !try_pause_group(state, &calls_to_pause, wait, now.cluster) {
@@ -87,5 +93,5 @@ fn pause_key(
     now: ClusterTime,
 ) {
     state.availability.pause_for_vendor(call.key, until, reason);
-    state.conditions.held_back(&state.definition, call.key, until, call.log_version, now);
+    state.conditions.ramp_up_after_pause(&state.effective, call.key, until, call.log_version, now);
 }

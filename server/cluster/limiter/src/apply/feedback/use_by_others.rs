@@ -89,7 +89,7 @@ pub(crate) fn earliest(
 /// Debits the use by others that the figure shows, or gives back the use that it no longer shows.
 pub(crate) fn apply_figure(state: &mut ResourceState, figure: &Figure, now: Stamp) {
     let Figure { limit_index, scope_value, id, undebited_use, .. } = *figure;
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     let kind = &definition.limits[limit_index].kind;
     let params = counter_params_of(definition, &definition.limits[limit_index]);
     let LimitState { id: limit_id, counters: Counters::Rate(counters), reported, by_others, .. } =
@@ -176,8 +176,8 @@ pub(crate) fn longest_block(
     limit_index: usize,
     scope_value: &Label,
 ) -> Nanos {
-    let feedback = &state.definition.feedback;
-    let name = &state.definition.limits[limit_index].name;
+    let feedback = &state.effective.feedback;
+    let name = &state.effective.limits[limit_index].name;
     let has_figure =
         answer.limits.iter().any(|reported| reported.limit == *name && reported.remaining.is_some());
     let tracks_use_by_others = (has_figure && feedback.trusted_percent > 0)
@@ -192,7 +192,7 @@ pub(crate) fn longest_block(
 /// call may refund that use, so the queue must check these lines again.
 pub(crate) fn lines(state: &ResourceState, caller: &CallLabels) -> Vec<Line> {
     let mut lines = Vec::new();
-    for (limit, LimitState { by_others, .. }) in state.definition.limits.iter().zip(&state.limits) {
+    for (limit, LimitState { by_others, .. }) in state.effective.limits.iter().zip(&state.limits) {
         if let Some(scope_value) = caller.scope_value(limit.scope)
             && by_others.contains(&scope_value)
         {
@@ -210,7 +210,7 @@ impl Limiter {
             return;
         }
         let affected = self.resources.iter().filter(|state| state.has_summed_use_by_others());
-        let names: Vec<ResourceName> = affected.map(|state| state.definition.name.clone()).collect();
+        let names: Vec<ResourceName> = affected.map(|state| state.effective.name.clone()).collect();
         for name in &names {
             if let Some(state) = self.resources.get_mut(name) {
                 state.adopt_summed_use_by_others(self.now);

@@ -125,7 +125,7 @@ fn try_block(
     log_version: LogVersion,
     now: Stamp,
 ) -> bool {
-    let definition = &state.definition;
+    let definition = &state.effective;
     // Plan the ramp, which is the gradual return to the full rate after the block. If the block stops all calls, the caller
     // sets a ramp for the whole key instead.
     let ramp =
@@ -139,7 +139,7 @@ impl NamedLimit {
     /// recovery of the rate after the block applies to the whole key or resource, and not only to this limit.
     fn blocks_all_calls(&self, state: &ResourceState) -> bool {
         // A limit with a dimension, such as LLM tokens, does not stop the calls that use none of it.
-        !self.is_narrow && state.definition.limits[self.index].dimension.is_none()
+        !self.is_narrow && state.effective.limits[self.index].dimension.is_none()
     }
 }
 
@@ -150,7 +150,7 @@ fn is_scope_known(state: &ResourceState, call: &ReportedCall, index: usize) -> b
     if call.stored_permit.is_some() {
         return true;
     }
-    let limit = &state.definition.limits[index];
+    let limit = &state.effective.limits[index];
     let operation = call.caller.operation;
     if operation.is_empty() && !limit.operations.is_empty() {
         return false;
@@ -165,7 +165,7 @@ fn is_scope_known(state: &ResourceState, call: &ReportedCall, index: usize) -> b
 /// The limit of that name, if it is enforced and applies to the call.
 fn named_limit(state: &ResourceState, call: &ReportedCall, name: &LimitName) -> Option<NamedLimit> {
     let index = vendor_figures::position(state, name)?;
-    let limit = &state.definition.limits[index];
+    let limit = &state.effective.limits[index];
     let scope_value = call.caller.scope_value(limit.scope)?;
     let is_narrow = !limit.operations.is_empty() || matches!(limit.scope, Scope::Consumer | Scope::Subject);
     applies(&limit.operations, call.caller.operation).then_some(NamedLimit { index, scope_value, is_narrow })

@@ -50,12 +50,12 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
         // different operations. Log versions before 4 did not skip it.
         let operation = call.caller.operation;
         let is_for_other_operation =
-            !operation.is_empty() && !applies(&state.definition.limits[limit_index].operations, operation);
+            !operation.is_empty() && !applies(&state.effective.limits[limit_index].operations, operation);
         if is_for_other_operation && call.log_version >= LogVersion::FIGURES_ARE_OF_THE_OPERATION {
             continue;
         }
 
-        let source = figure_source(call, answer, state.definition.limits[limit_index].scope);
+        let source = figure_source(call, answer, state.effective.limits[limit_index].scope);
         if let Some(amount) = reported.amount {
             adopt_amount(state, limit_index, amount, permit, source.as_ref(), now);
         }
@@ -106,27 +106,27 @@ fn adopt_amount(
     // `written_definition()` is the definition as the operator wrote it. `definition` is the enforced version, which may already be
     // lowered.
     let defined = &state.written_definition().limits[limit_index].kind;
-    let in_force = &state.definition.limits[limit_index].kind;
+    let in_force = &state.effective.limits[limit_index].kind;
     let least = least_amount(state, limit_index, source);
 
     let may_rise_again = source.is_some();
     let upper_bound = if may_rise_again { defined } else { in_force };
     let adopted = upper_bound.at_most(combined_amount.max(least));
     if adopted != *in_force && state.limits[limit_index].counters.len() <= COUNTERS_MAX {
-        state.set_enforced_limit(limit_index, adopted, now);
+        state.set_effective_limit(limit_index, adopted, now);
     }
 }
 
 /// The lowest amount to which the vendor's figures may reduce a limit.
 fn least_amount(state: &ResourceState, limit_index: usize, source: Option<&FigureSource>) -> u64 {
     let defined_amount = state.written_definition().limits[limit_index].kind.amount_per_period();
-    let limit = &state.definition.limits[limit_index];
-    let least_for_budgets = least_amount_for_budgets(&state.definition, limit);
+    let limit = &state.effective.limits[limit_index];
+    let least_for_budgets = least_amount_for_budgets(&state.effective, limit);
 
     // A template for LLM models defines the amounts of the largest model. An instance (a resource created from the template) may
     // serve a far smaller model, so its reported amount is trusted in full.
     let is_llm_instance = state.instance.is_some() && source.is_some_and(|source| source.model.is_some());
-    let percent = state.definition.feedback.trusted_percent;
+    let percent = state.effective.feedback.trusted_percent;
     let largest_cut = percent_of(defined_amount, if is_llm_instance && percent > 0 { 100 } else { percent });
     (defined_amount - largest_cut).max(least_for_budgets)
 }
@@ -156,7 +156,7 @@ fn apply_remaining(
     now: Stamp,
 ) {
     // Find the call's counter.
-    let scope = state.definition.limits[limit_index].scope;
+    let scope = state.effective.limits[limit_index].scope;
     let Some(scope_value) = CallLabels::from_permit(permit).scope_value(scope) else { return };
     let Counters::Rate(counters) = &state.limits[limit_index].counters else { return };
     let Some(counter) = counters.get(&scope_value) else { return };
@@ -216,5 +216,5 @@ fn max_comparable_age(kind: &LimitKind, log_version: LogVersion) -> Option<Nanos
 
 /// The position of the limit, if it is enforced.
 pub(crate) fn position(state: &ResourceState, name: &LimitName) -> Option<usize> {
-    state.definition.limits.iter().position(|limit| limit.name == *name && !limit.shadow)
+    state.effective.limits.iter().position(|limit| limit.name == *name && !limit.shadow)
 }

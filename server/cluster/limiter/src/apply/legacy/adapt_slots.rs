@@ -37,7 +37,7 @@ pub(in crate::apply) fn served(
     if log_version < LogVersion::SLOTS_ADAPT || permit.holds.is_empty() {
         return;
     }
-    state.durations.served(
+    state.durations.record_success(
         CallLabels::from_permit(permit).operation_or_endpoint(),
         now.cluster.since(permit.granted_at),
     );
@@ -45,7 +45,7 @@ pub(in crate::apply) fn served(
         let Some(limit_index) = state.position(hold.limit) else { continue };
         let defined = state.counter_params(limit_index).kind.concurrency().map_or(0, |params| params.slots);
         if let Some(usable) = state.limits[limit_index].legacy_reduced_slots.get_mut() {
-            usable.served(&hold.scope_value, defined, now.cluster);
+            usable.record_success(&hold.scope_value, defined, now.cluster);
         }
     }
 }
@@ -71,7 +71,7 @@ pub(in crate::apply) fn refused(
         return false;
     }
     // The slots of unanswered calls may have been freed too soon. If so, this keeps such slots for longer.
-    state.durations.refused(now.cluster);
+    state.durations.record_refusal(now.cluster);
     let Some(pool) = suspected_pool(state, (id, permit), answer, now) else { return false };
     // If at least 3 in 4 calls in flight have the refused operation or endpoint, the refusal is taken to concern all calls.
     let action = call.caller.operation_or_endpoint();
@@ -87,10 +87,10 @@ pub(in crate::apply) fn refused(
         action,
         is_typical: is_named || 4 * alike >= 3 * others.len(),
         is_retry,
-        recovery: state.definition.feedback.pace_recovery,
+        recovery: state.effective.feedback.pace_recovery,
     };
     let (limit_index, value) = (pool.limit_index, pool.hold.scope_value.clone());
-    state.limits[limit_index].legacy_reduced_slots.refused(&value, &refusal, now.cluster)
+    state.limits[limit_index].legacy_reduced_slots.record_refusal(&value, &refusal, now.cluster)
 }
 
 /// The fullest of the permit's concurrency limits, unless the response or the call's rate limits point to another cause.
@@ -104,7 +104,7 @@ fn suspected_pool<'a>(
         |limit_index| answer.exhausted.iter().any(|name| position(state, name) == Some(limit_index));
     // A limit fits if the response names it. If the response names none, the limit must count by each label that it concerns.
     let fits_response = |pool: &Pool| {
-        let limit = &state.definition.limits[pool.limit_index];
+        let limit = &state.effective.limits[pool.limit_index];
         let is_as_narrow = |label| limit.call_labels().any(|own| own == label);
         match answer.exhausted.is_empty() {
             true => !answer.is_per_model && answer.concerns.iter().flatten().copied().all(is_as_narrow),
@@ -114,10 +114,10 @@ fn suspected_pool<'a>(
     let pools = permit.holds.iter().filter_map(|hold| Pool::of(state, id, hold, now)).filter(fits_response);
     let pool = pools.max_by_key(|pool| u64::from(pool.beside + 1) * 1_000 / u64::from(pool.usable))?;
     let is_paced = state.conditions.is_backing_off(&permit.key, now.cluster)
-        || state.refused.is_backing_off(&CallLabels::from_permit(permit).scope(), now.cluster);
+        || state.legacy_refused.is_backing_off(&CallLabels::from_permit(permit).scope(), now.cluster);
     let is_suspect = match pool.beside + 1 {
         // The resource is configured never to slow down.
-        _ if state.definition.feedback.pace_floor_percent >= 100 => false,
+        _ if state.effective.feedback.pace_floor_percent >= 100 => false,
         _ if is_named(pool.limit_index) => true,
         // Earlier refusals have already been blamed on the rate.
         _ if is_paced => false,
@@ -131,7 +131,7 @@ fn suspected_pool<'a>(
 impl<'a> Pool<'a> {
     fn of(state: &'a ResourceState, id: PermitId, hold: &'a Hold, now: Stamp) -> Option<Pool<'a>> {
         let limit_index =
-            state.position(hold.limit).filter(|limit_index| !state.definition.limits[*limit_index].shadow)?;
+            state.position(hold.limit).filter(|limit_index| !state.effective.limits[*limit_index].shadow)?;
         let Counters::Slots(counters) = &state.limits[limit_index].counters else { return None };
         let (params, slots) =
             (state.counter_params(limit_index).kind.concurrency()?, counters.get(&hold.scope_value)?);
@@ -148,7 +148,7 @@ impl<'a> Pool<'a> {
 pub(in crate::apply) fn is_rate_spent(state: &ResourceState, permit: &Permit, now: Stamp) -> bool {
     permit.debits.iter().any(|Debited { limit, scope_value, debit, .. }| {
         let Some(limit_index) =
-            state.position(*limit).filter(|limit_index| !state.definition.limits[*limit_index].shadow)
+            state.position(*limit).filter(|limit_index| !state.effective.limits[*limit_index].shadow)
         else {
             return false;
         };

@@ -25,7 +25,7 @@ pub(in crate::apply) fn hold(state: &mut ResourceState, call: &ReportedCall, now
     }
     let calls = CallScope { operation: action.clone(), ..CallScope::of_key(call.key.clone()) };
     let more = state.conditions.time_to_grant(call.cost.saturating_mul(CALLS_PER_FAILURE), now.cluster);
-    let hold = (state.refused.paused_for(&calls, now.cluster) + more).min(HOLD_MAX);
+    let hold = (state.legacy_refused.paused_for(&calls, now.cluster) + more).min(HOLD_MAX);
     let reason = Label::new(REASON).expect("it is a label");
-    state.refused.pause(&calls, now.cluster + hold, &reason, now.cluster);
+    state.legacy_refused.pause(&calls, now.cluster + hold, &reason, now.cluster);
 }

@@ -43,8 +43,8 @@ pub(super) fn apply_feedback(
             suspends_key,
             open_calls: None,
         };
-        circuit_changes = state.conditions.ended(
-            &state.definition,
+        circuit_changes = state.conditions.record_outcome(
+            &state.effective,
             call.key,
             ended,
             call.log_version,

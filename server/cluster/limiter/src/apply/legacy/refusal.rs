@@ -43,7 +43,7 @@ pub(in crate::apply) fn apply(
 ) {
     let answer = &*without_limits_of_model(call, answer);
     let is_current = call.is_current(state);
-    let wait = answer.wait.map(|wait| wait.min(state.definition.feedback.longest_wait));
+    let wait = answer.wait.map(|wait| wait.min(state.effective.feedback.longest_wait));
     if has_lowered_slots && wait.is_none() {
         return;
     }
@@ -83,13 +83,13 @@ pub(in crate::apply) fn apply(
         None => Some(refusal.wait),
     };
 
-    // Third, slow down or pause the whole key. `held_back` schedules the return to the full rate after a pause.
-    let ResourceState { definition, availability, conditions, .. } = state;
+    // Third, slow down or pause the whole key. `ramp_up_after_pause` schedules the return to the full rate after a pause.
+    let ResourceState { effective: definition, availability, conditions, .. } = state;
     let mut until = None;
     if let Some(wait) = wait_for_key {
         refusal.wait = if block_result == Some(BlockResult::NoRoom) { RefusalWait::Unstated } else { wait };
         if call.outcome == CallOutcome::Throttled && !refusal.was_reported {
-            let paused = conditions.refused(
+            let paused = conditions.record_refusal(
                 definition,
                 call.key,
                 refusal,
@@ -103,11 +103,11 @@ pub(in crate::apply) fn apply(
         }
     }
     for (key, until) in &blocked.fully_blocked_keys {
-        conditions.held_back(definition, key, *until, call.log_version, now.cluster);
+        conditions.ramp_up_after_pause(definition, key, *until, call.log_version, now.cluster);
     }
     if let Some(until) = until {
         availability.pause_for_vendor(call.key, until, &answer.reason);
-        conditions.held_back(definition, call.key, until, call.log_version, now.cluster);
+        conditions.ramp_up_after_pause(definition, call.key, until, call.log_version, now.cluster);
     }
 }
 
@@ -140,7 +140,7 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
     if call.log_version < LogVersion::REFUSALS_HAVE_A_SCOPE || call.outcome != CallOutcome::Throttled {
         return None;
     }
-    let definition = &state.definition;
+    let definition = &state.effective;
     // Without a stored permit, the report may omit the call's operation, consumer or subject. Assume then that a limit that
     // depends on the missing value may apply to the call.
     let may_count = |limit: &&Limit| counts(limit, &call.caller, call.stored_permit.is_some());
@@ -195,7 +195,7 @@ fn pause_group(
     if crate::seeded_bug!("refusal-holds-nobody") {
         return None;
     }
-    let ResourceState { definition, refused, conditions, .. } = state;
+    let ResourceState { effective: definition, legacy_refused: refused, conditions, .. } = state;
     let wait_of_other_groups = refused.refused_beside(calls, now.cluster).filter(|_| *may_widen);
     let wait_of_other_groups = wait_of_other_groups.filter(|_| !crate::seeded_bug!("refusal-never-widens"));
     // A pace of the whole key shows that the vendor's limit covers all of its calls, so this refusal is evidence for that pace.
@@ -205,7 +205,7 @@ fn pause_group(
         && conditions.is_backing_off(call.key, now.cluster);
     let wait_of_other_groups = wait_of_other_groups.or(is_of_key.then_some(Nanos::ZERO));
     let rates = rates(definition, call, calls);
-    if !refused.refused(
+    if !refused.record_refusal(
         calls,
         *is_inferred,
         (rates, conditions),

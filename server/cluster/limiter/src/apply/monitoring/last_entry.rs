@@ -72,7 +72,7 @@ impl LastEntry {
     fn change_quotas(&mut self, state: &ResourceState, permit: &Permit, sign: i64) {
         for debited in &permit.debits {
             if let Some(position) = state.position(debited.limit)
-                && let limit = &state.definition.limits[position]
+                && let limit = &state.effective.limits[position]
                 && is_quota(limit)
             {
                 self.quotas.push(QuotaChange {
@@ -164,7 +164,7 @@ pub(crate) fn released_call(
 pub(crate) fn debited_cost(state: &ResourceState, permit: &Permit) -> u64 {
     for debited in &permit.debits {
         if let Some(index) = state.position(debited.limit)
-            && state.definition.limits[index].dimension.is_none()
+            && state.effective.limits[index].dimension.is_none()
         {
             return debited.debit.amount();
         }

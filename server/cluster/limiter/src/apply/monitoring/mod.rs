@@ -121,7 +121,7 @@ impl ResourcesCopy {
 
 /// Summarises one resource for metrics.
 fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
-    let definition = &state.definition;
+    let definition = &state.effective;
     // A resource without keys is checked once, with an empty key.
     let only_empty_key = [Label::default()];
     let keys = if definition.keys.is_empty() { &only_empty_key[..] } else { &definition.keys[..] };
@@ -191,9 +191,9 @@ fn vendor_wait(state: &ResourceState, key: &Label, now: Stamp) -> Option<Nanos> 
 /// Returns the usage of one limit, and the time that it takes to refill completely. Names of consumers and subjects are
 /// removed, so that the number of metric series stays bounded.
 fn limit_figures(state: &ResourceState, limit_index: usize, now: Stamp) -> (LimitFigures, Option<Nanos>) {
-    let limit = &state.definition.limits[limit_index];
+    let limit = &state.effective.limits[limit_index];
     let is_per_key = limit.scope == Scope::Key;
-    let max_counters = if is_per_key { state.definition.keys.len() } else { 1 };
+    let max_counters = if is_per_key { state.effective.keys.len() } else { 1 };
     let any_counter = |_: &Label| true;
     let mut figures = usage::figures(state, limit_index, &any_counter, max_counters, now);
     if !is_per_key {

@@ -30,7 +30,7 @@ pub(crate) fn note(
     release: &Release,
     warnings: &mut Vec<UncountedLimit>,
 ) {
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     for (limit, limit_state) in definition.limits.iter().zip(limits) {
         let Some(dimension) = &limit.dimension else { continue };
         if !applies(&limit.operations, &permit.operation) {

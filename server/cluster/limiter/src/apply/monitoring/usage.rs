@@ -75,7 +75,7 @@ impl Limiter {
         if held.reclaim_at <= now {
             return None;
         }
-        let limit = &state.definition.limits[limit_index];
+        let limit = &state.effective.limits[limit_index];
         let limit_id = state.limits[limit_index].id;
 
         // Skip a slot whose permit record was evicted.
@@ -111,7 +111,7 @@ pub(crate) fn figures(
     max: usize,
     now: Stamp,
 ) -> LimitFigures {
-    let limit = &state.definition.limits[limit_index];
+    let limit = &state.effective.limits[limit_index];
     let params = state.counter_params(limit_index);
     let vendor_reported = &state.limits[limit_index].reported;
     let (counters, counter_count) = match &state.limits[limit_index].counters {
@@ -179,8 +179,8 @@ fn slot_figures(
 ) -> Option<CounterFigures> {
     let limit_state = &state.limits[limit_index];
     // After refusals by the vendor, fewer slots may be usable than the limit defines.
-    let defined = state.definition.limits[limit_index].kind.concurrency()?;
-    let usable = limit_state.in_use(defined, value, now);
+    let defined = state.effective.limits[limit_index].kind.concurrency()?;
+    let usable = limit_state.usable_concurrency(defined, value, now);
     Some(CounterFigures {
         scope_value: value.clone(),
         amount: usable.slots.into(),
@@ -190,7 +190,7 @@ fn slot_figures(
         used_by_others: 0,
         held_for: limit_state.reported.held_for(value, now),
         pace: None,
-        refusals: limit_state.restricted.refusals(value, now),
+        refusals: limit_state.restricted_slots.refusals(value, now),
     })
 }
 

@@ -27,7 +27,7 @@ impl Limiter {
             return Spelling::AsDefined;
         }
         match self.state_or_template(resource) {
-            Some(state) => spelling(&state.definition, operation.as_str()),
+            Some(state) => spelling(&state.effective, operation.as_str()),
             None => Spelling::AsDefined,
         }
     }

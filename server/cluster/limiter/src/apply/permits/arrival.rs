@@ -80,7 +80,7 @@ pub(crate) fn note_release(
 fn count_debits_from(state: &mut ResourceState, permit: &Permit, latest_arrival: ClusterTime, now: Stamp) {
     for debited in &permit.debits {
         let Some(limit_index) = state.position(debited.limit) else { continue };
-        let ResourceState { definition, limits, .. } = &mut *state;
+        let ResourceState { effective: definition, limits, .. } = &mut *state;
         limits[limit_index].note_end(
             counter_params_of(definition, &definition.limits[limit_index]),
             debited,
@@ -93,7 +93,7 @@ fn count_debits_from(state: &mut ResourceState, permit: &Permit, latest_arrival:
 /// Whether an unused permit was returned because its client was too slow. A cancelled request also returns its permit, but does
 /// so at once. The threshold is half the dispatch tolerance, because clients give up on a permit before the tolerance ends.
 fn is_too_old_to_use(state: &ResourceState, permit: &Permit, now: Stamp) -> bool {
-    let tolerance = state.definition.dispatch_tolerance;
+    let tolerance = state.effective.dispatch_tolerance;
     !tolerance.is_zero() && now.cluster.since(permit.granted_at).0 > tolerance.0 / 2
 }
 
@@ -111,7 +111,7 @@ fn note_late_return(state: &mut ResourceState, log_version: LogVersion, now: Sta
 pub(crate) fn note_reported(state: &mut ResourceState, permit: &Permit) {
     for debited in &permit.debits {
         if let Some(limit_index) = state.position(debited.limit)
-            && state.definition.limits[limit_index].kind.opens_with_first_request()
+            && state.effective.limits[limit_index].kind.opens_with_first_request()
             && let Counters::Rate(counters) = &mut state.limits[limit_index].counters
             && let Some(counter) = counters.get_mut(&debited.scope_value)
         {
@@ -136,7 +136,7 @@ pub(crate) fn note_served(
     };
     for debited in &permit.debits {
         let Some(limit_index) = state.position(debited.limit) else { continue };
-        let ResourceState { definition, limits, .. } = &mut *state;
+        let ResourceState { effective: definition, limits, .. } = &mut *state;
         let limit = &definition.limits[limit_index];
         if limit.kind.opens_with_first_request()
             && let Counters::Rate(counters) = &mut limits[limit_index].counters
@@ -158,7 +158,7 @@ fn arrived_by(
 ) -> Option<ClusterTime> {
     let latest_arrival =
         arrived_within.map_or(now.cluster, |within| now.cluster.min(permit.granted_at + within));
-    let is_in_time = latest_arrival < permit.granted_at + state.definition.dispatch_tolerance;
+    let is_in_time = latest_arrival < permit.granted_at + state.effective.dispatch_tolerance;
     let is_stated_by_client = arrived_within.is_some();
     // A call that merely ends after the tolerance probably arrived in time, and only its response was slow.
     (is_in_time || is_stated_by_client || are_clients_late(state, log_version, now)).then_some(latest_arrival)

@@ -193,10 +193,10 @@ fn learn_duration(
         legacy::served(state, permit, (log_version, now));
     } else if !permit.holds.is_empty() {
         let held_for = now.cluster.since(permit.granted_at);
-        state.durations.served(CallLabels::from_permit(permit).operation_or_endpoint(), held_for);
+        state.durations.record_success(CallLabels::from_permit(permit).operation_or_endpoint(), held_for);
     }
     // Once there is a first estimate of how long calls take, use it to free the slots of earlier unanswered calls sooner.
-    if !permit.holds.is_empty() && state.durations.has_first_guess() {
+    if !permit.holds.is_empty() && state.durations.has_just_enough_samples() {
         super::unanswered::revise_first_holds(state, permits, now.cluster);
     }
 }
@@ -214,13 +214,13 @@ fn remember_key(state: &mut ResourceState, id: PermitId, permit: &Permit, log_ve
 
 /// Removes an unsent call from the measured throughput, and from any reduced rate that it counted against.
 fn remove_from_rates(state: &mut ResourceState, call: &ReportedCall, permit: &Permit, now: ClusterTime) {
-    state.conditions.not_sent(&permit.key, call.cost, permit.granted_at, now);
+    state.conditions.refund_unsent(&permit.key, call.cost, permit.granted_at, now);
     // The reduced rates of groups of calls are in `refused` before `LogVersion::CONTROLLER_RESTRICTS`, and then in `restrictions`.
-    if let Some(refused) = state.refused.get_mut() {
-        refused.not_sent(&call.caller.scope(), call.cost, permit.granted_at, now);
+    if let Some(refused) = state.legacy_refused.get_mut() {
+        refused.refund_unsent(&call.caller.scope(), call.cost, permit.granted_at, now);
     }
     if let Some(restrictions) = state.restrictions.get_mut() {
-        restrictions.not_sent(&call.caller.scope_with_endpoint(), call.cost, permit.granted_at, now);
+        restrictions.refund_unsent(&call.caller.scope_with_endpoint(), call.cost, permit.granted_at, now);
     }
 }
 
@@ -243,6 +243,6 @@ fn validate_release(
     if let Some(answer) = &release.answer {
         report::check(answer)?;
     }
-    request::check_amounts(&state.definition, &release.amounts, &permit.amounts)?;
+    request::check_amounts(&state.effective, &release.amounts, &permit.amounts)?;
     check_result(log_version, permit, release)
 }

@@ -48,8 +48,8 @@ impl Limiter {
                     slots.extend(index, renew.permit, ends_at + hold.kept_for);
                 });
             }
-            let ResourceState { definition, conditions, .. } = state;
-            conditions.renewed(definition, &key, renew.permit, granted_at, ends_at, now);
+            let ResourceState { effective: definition, conditions, .. } = state;
+            conditions.extend_probe(definition, &key, renew.permit, granted_at, ends_at, now);
             if let Some(coalesce_key) = &coalesce_key {
                 state.coalesced.extend(coalesce_key, renew.permit, ends_at + kept_after_lease);
             }
@@ -83,7 +83,7 @@ fn lease_duration(
         return Err(Violation::new("lease", format!("must be {LEASE_MIN} to {LEASE_MAX}, not {lease}")));
     }
     let limit_indexes = permit.holds.iter().filter_map(|hold| state.position(hold.limit));
-    let enforced = limit_indexes.map(|index| &state.definition.limits[index]).filter(|limit| !limit.shadow);
+    let enforced = limit_indexes.map(|index| &state.effective.limits[index]).filter(|limit| !limit.shadow);
     let mut shortest_default = None;
     for limit in enforced {
         request::check_lease(limit, requested)?;

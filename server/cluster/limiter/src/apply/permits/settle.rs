@@ -68,7 +68,7 @@ pub(crate) fn on_release(
         }
 
         // The caller's own figure takes precedence over the vendor's.
-        let dimension = &state.definition.limits[limit_index].dimension;
+        let dimension = &state.effective.limits[limit_index].dimension;
         let from_caller = match dimension {
             Some(name) => release.amounts.get(name).copied(),
             None => release.cost,
@@ -105,7 +105,7 @@ pub(crate) fn on_report(
 ) {
     for debited in debits {
         let Some(limit_index) = state.position(debited.limit) else { continue };
-        if let Some(dimension) = &state.definition.limits[limit_index].dimension
+        if let Some(dimension) = &state.effective.limits[limit_index].dimension
             && let Some(&stated) = answer.amounts.get(dimension)
             && let Some(amount) = accept_vendor_cost(state, limit_index, debited, stated, now)
         {
@@ -123,7 +123,7 @@ fn correct_debit(
     log_version: LogVersion,
     now: Stamp,
 ) {
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     let params = counter_params_of(definition, &definition.limits[limit_index]);
     let amount_before = debited.debit.amount();
     limits[limit_index].settle(params, debited, settlement, now);
@@ -139,7 +139,7 @@ fn correct_debit(
 
 /// The position of the enforced limit with the longest period, among those without a dimension that the permit has debited.
 fn longest_without_dimension(state: &ResourceState, permit: &Permit) -> Option<usize> {
-    let limits = &state.definition.limits;
+    let limits = &state.effective.limits;
     let debited = permit.debits.iter().filter_map(|debited| state.position(debited.limit));
     let candidates = debited
         .filter(|limit_index| limits[*limit_index].dimension.is_none() && !limits[*limit_index].shadow);
@@ -159,7 +159,7 @@ fn accept_vendor_cost(
     let corrected = match stated.checked_sub(acquired) {
         Some(extra) => acquired + accept_extra_charge(state, limit_index, &debited.scope_value, extra, now),
         None => {
-            let definition = &state.definition;
+            let definition = &state.effective;
             let amount = definition.limits[limit_index].kind.amount();
             // Subtracting the untrusted share rounds the trusted share up, so that a limit of one credit can get it back.
             let untrusted = percent_of(amount, 100 - definition.feedback.trusted_percent);
@@ -182,7 +182,7 @@ fn accept_extra_charge(
     if extra == 0 {
         return 0;
     }
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     let kind = &definition.limits[limit_index].kind;
     let Some(period) = kind.full_refill_time() else { return 0 };
     let max_per_period = percent_of(kind.amount(), definition.feedback.trusted_percent);
@@ -210,14 +210,14 @@ fn debit_new_dimensions(
     let cost = 0;
     let mut demands = Demands::new();
     request::collect_demands(
-        &state.definition,
+        &state.effective,
         &CallLabels::from_permit(permit),
         cost,
         &amounts,
         &mut demands,
     );
     for mut demand in demands {
-        let dimension = state.definition.limits[demand.limit].dimension.as_ref();
+        let dimension = state.effective.limits[demand.limit].dimension.as_ref();
         let is_from_vendor = dimension.is_some_and(|name| !release.amounts.contains_key(name));
         if is_from_vendor {
             demand.amount = accept_extra_charge(state, demand.limit, &demand.scope_value, demand.amount, now);
@@ -231,7 +231,7 @@ fn debit_new_dimensions(
 
 /// Debits the demand from its rate limit, and then from the consumer's budget, even if that overdraws them.
 fn debit_limit_and_budget(state: &mut ResourceState, consumer: &Label, demand: &Demand, now: Stamp) {
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     let params = counter_params_of(definition, &definition.limits[demand.limit]);
     let LimitState { counters, shares, by_consumer, .. } = &mut limits[demand.limit];
     let Counters::Rate(counters) = counters else { return };

@@ -24,7 +24,7 @@ impl Limiter {
     /// dispatch tolerance, or plus `at_least` if that is longer.
     pub fn time_to_send(&self, id: PermitId, at_least: Nanos) -> Option<Nanos> {
         let permit = self.permits.get(id)?;
-        let tolerance = self.resources.get(&permit.resource)?.definition.dispatch_tolerance;
+        let tolerance = self.resources.get(&permit.resource)?.effective.dispatch_tolerance;
         Some((permit.granted_at + tolerance.max(at_least)).since(self.now.cluster))
     }
 
@@ -37,7 +37,7 @@ impl Limiter {
         let probable_end = state.record_unanswered_and_estimate_end(&permit, now);
         // Add the rest of the dispatch tolerance (the time allowed for sending), because the worker may wake up and still send
         // the call.
-        let time_left_to_send = (permit.granted_at + state.definition.dispatch_tolerance).since(now);
+        let time_left_to_send = (permit.granted_at + state.effective.dispatch_tolerance).since(now);
         self.permits.set_silent_since(id, Some(now));
         for hold in self.permits.holds_mut(id).into_iter().flatten() {
             let Some(settings) = state.concurrency_limit_of(hold) else { continue };

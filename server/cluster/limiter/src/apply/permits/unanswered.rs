@@ -178,7 +178,7 @@ fn revise_silent(
     else {
         return;
     };
-    let call_end = now.max(permit.granted_at + state.definition.dispatch_tolerance + call_duration);
+    let call_end = now.max(permit.granted_at + state.effective.dispatch_tolerance + call_duration);
     for hold in &permit.holds {
         let Some(settings) =
             state.concurrency_limit_of(hold).filter(|settings| settings.unanswered_hold.is_none())
@@ -205,7 +205,7 @@ impl ResourceState {
         let operation_or_endpoint = CallLabels::from_permit(permit).operation_or_endpoint();
         let settings = permit.holds.iter().filter_map(|hold| self.concurrency_limit_of(hold));
         let smallest_limit = settings.map(|settings| settings.slots).min().unwrap_or(0);
-        self.durations.unanswered(
+        self.durations.record_unanswered(
             operation_or_endpoint,
             permit.granted_at,
             permit.reclaimed_at(),

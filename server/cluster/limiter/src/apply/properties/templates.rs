@@ -131,9 +131,9 @@ proptest! {
             (limiter, _) = apply_to_copy(&limiter, stamp, &[]);
         }
         for state in limiter.resources.iter().filter(|state| state.instance.is_some()) {
-            let template = limiter.template_for(&state.definition.name).unwrap();
-            prop_assert_eq!(state.template(), Some(&template.definition.name));
-            prop_assert_eq!(&state.written_definition().limits, &template.definition.limits);
+            let template = limiter.template_for(&state.effective.name).unwrap();
+            prop_assert_eq!(state.template(), Some(&template.effective.name));
+            prop_assert_eq!(&state.written_definition().limits, &template.effective.limits);
         }
     }
 }

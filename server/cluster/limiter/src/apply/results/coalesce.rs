@@ -104,7 +104,7 @@ impl Limiter {
     /// Drops expired call results from the cache.
     pub(crate) fn clear_results(&mut self) {
         for _ in 0..CLEARED_PER_ENTRY {
-            let Some((resource, key)) = self.result_ends.ended(self.now.cluster) else { return };
+            let Some((resource, key)) = self.result_ends.next_expired(self.now.cluster) else { return };
             self.drop_result(&resource, &key);
         }
     }
@@ -126,17 +126,18 @@ impl Limiter {
     /// Evicts results until the resource, the team and the whole cluster are within their bounds.
     fn evict_surplus_results(&mut self, resource: &ResourceName, team: Option<TokenId>) {
         // Each `surplus` method names the next result to evict, if its bound is exceeded.
-        while let Some(evicted_key) = self.resources.get(resource).and_then(|state| state.coalesced.surplus())
+        while let Some(evicted_key) =
+            self.resources.get(resource).and_then(|state| state.coalesced.next_to_evict())
         {
             self.drop_result(resource, &evicted_key);
         }
         let max_bytes_for_team = self.share(team, MAX_RESULT_BYTES);
         while let Some((resource, evicted_key)) =
-            team.and_then(|team| self.result_ends.surplus_of(team, max_bytes_for_team))
+            team.and_then(|team| self.result_ends.next_to_evict_of_team(team, max_bytes_for_team))
         {
             self.drop_result(&resource, &evicted_key);
         }
-        while let Some((resource, evicted_key)) = self.result_ends.surplus() {
+        while let Some((resource, evicted_key)) = self.result_ends.next_to_evict() {
             self.drop_result(&resource, &evicted_key);
         }
     }
@@ -152,7 +153,7 @@ impl Limiter {
     pub(crate) fn collect_result_ends(&self) -> ResultEnds {
         let mut ends = ResultEnds::default();
         for state in self.resources.iter() {
-            let resource = &state.definition.name;
+            let resource = &state.effective.name;
             for (key, cached) in state.coalesced.results() {
                 ends.insert(resource, key, cached);
             }

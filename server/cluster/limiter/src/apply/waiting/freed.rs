@@ -122,7 +122,7 @@ impl Limiter {
 
 /// The wait line of one counter. `None` if an edit has removed its limit.
 fn limit_line(state: &ResourceState, id: LimitId, scope_value: &Label) -> Option<Line> {
-    let limit = &state.definition.limits[state.position(id)?];
+    let limit = &state.effective.limits[state.position(id)?];
     Some(Line::Limit { limit: limit.name.clone(), scope_value: scope_value.clone(), budget: None })
 }
 
@@ -136,8 +136,8 @@ fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: boo
     }
     // Add the groups of calls, such as one operation, that this call belongs to. Log versions before 6 store restricted groups
     // in `refused`, and later ones in `restrictions`.
-    if changes_pace && !state.refused.is_empty() {
-        scopes.extend(state.refused.of_call(&caller.scope()));
+    if changes_pace && !state.legacy_refused.is_empty() {
+        scopes.extend(state.legacy_refused.of_call(&caller.scope()));
     }
     if changes_pace && !state.restrictions.is_empty() {
         scopes.extend(caller.scope_with_endpoint().groups(state.restrictions.shapes()));
@@ -147,11 +147,11 @@ fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: boo
 
 /// The lines of the requests that accept any of the resource's keys. In a line, an empty label stands for any key.
 fn any_key_lines(state: &ResourceState) -> Vec<Line> {
-    if state.definition.keys.is_empty() {
+    if state.effective.keys.is_empty() {
         return Vec::new();
     }
     let mut lines = Vec::new();
-    for limit in &state.definition.limits {
+    for limit in &state.effective.limits {
         if limit.scope == Scope::Key {
             lines.push(Line::Limit {
                 limit: limit.name.clone(),

@@ -86,7 +86,7 @@ impl Limiter {
     ) -> Obstacle {
         let Obstacle { mut line, mut frees_in } = obstacle;
         let mut soonest_denial: Option<Denial> = None;
-        for key in &state.definition.keys {
+        for key in &state.effective.keys {
             if let Gate::Shut { opens_in, .. } = request::gate_for(state, acquire, key, now.cluster) {
                 frees_in = frees_in.into_iter().chain(opens_in).min();
                 continue;
@@ -208,11 +208,11 @@ fn separate_if_refused_on_a_key(
     obstacle: Obstacle,
 ) -> Obstacle {
     let Line::Limit { limit, .. } = &obstacle.line else { return obstacle };
-    if !counts_by_key(&state.definition, limit) {
+    if !counts_by_key(&state.effective, limit) {
         return obstacle;
     }
     let is_retry = acquire.call_id.is_some();
-    for key in &state.definition.keys {
+    for key in &state.effective.keys {
         let gate = request::group_gate(state, &CallLabels::from_request(acquire, key), is_retry, now.cluster);
         if let Gate::Shut { reason, .. } = gate
             && let DenialReason::Paused { calls, .. } | DenialReason::Paced { calls, .. } = reason

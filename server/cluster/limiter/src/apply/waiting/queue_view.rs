@@ -158,7 +158,7 @@ impl Limiter {
     fn planned_passages(&self, acquire: &Acquire, alternative: u32, plan: &Plan, now: Stamp) -> Vec<Passage> {
         let Some(choice) = acquire.choice(alternative) else { return Vec::new() };
         let Some(state) = self.resources.get(&choice.resource) else { return Vec::new() };
-        let cost = operations::cost(&state.definition, &choice);
+        let cost = operations::cost(&state.effective, &choice);
         let caller = CallLabels::from_request(&choice, &plan.key);
         let throttled = throttled_passages(state, &caller, cost, now);
         throttled.chain(limit_passages(state, &acquire.consumer, &plan.demands, now)).collect()
@@ -169,7 +169,7 @@ impl Limiter {
     pub fn blocking_key(&self, acquire: &Acquire, alternative: u32) -> BlockingKey {
         let Some(acquire) = acquire.choice(alternative) else { return BlockingKey::default() };
         let Some(state) = self.resources.get(&acquire.resource) else { return BlockingKey::default() };
-        let counters = enforced_counters(&state.definition, &acquire);
+        let counters = enforced_counters(&state.effective, &acquire);
         let coalesce_key = self.team_coalesce_key(&acquire);
         let grouping_fields = state.shapes();
         let mut call = CallLabels::from_request(&acquire, &acquire.key).scope_with_endpoint();
@@ -196,7 +196,7 @@ impl Limiter {
     pub fn queueing(&self, name: &ResourceName) -> Option<(Queueing, Grouping)> {
         let state = self.resources.get(name)?;
         let grouping = Grouping { generation: state.generation, grouping_fields: state.shapes() };
-        Some((state.definition.queueing, grouping))
+        Some((state.effective.queueing, grouping))
     }
 
     /// The consumer's weight in the waiting queue, from 1 to 1,000. A consumer with a greater weight gets a greater share of the
@@ -211,7 +211,7 @@ impl Limiter {
     }
 
     pub(crate) fn definition(&self, name: &ResourceName) -> Option<&Resource> {
-        self.resources.get(name).map(|state| &*state.definition)
+        self.resources.get(name).map(|state| &*state.effective)
     }
 }
 
@@ -219,7 +219,7 @@ impl ResourceState {
     /// Which fields identify the restricted groups of calls, for example "operation" or "key and subject". Log versions before
     /// 6 store these groups in `refused`, and later versions in `restrictions`.
     fn shapes(&self) -> CallShapes {
-        if self.refused.is_empty() { self.restrictions.shapes() } else { self.refused.shapes() }
+        if self.legacy_refused.is_empty() { self.restrictions.shapes() } else { self.legacy_refused.shapes() }
     }
 }
 
@@ -254,12 +254,12 @@ fn throttled_passages(
     now: Stamp,
 ) -> impl Iterator<Item = Passage> {
     let mut scopes = SmallVec::<[CallScope; 2]>::new();
-    for key in state.conditions.rationed(&state.definition, caller.key, now.cluster) {
+    for key in state.conditions.rationed(&state.effective, caller.key, now.cluster) {
         scopes.extend(with_any_key(CallScope::of_key(key.clone())));
     }
-    if !state.refused.is_empty() {
+    if !state.legacy_refused.is_empty() {
         let call = caller.scope();
-        scopes.extend(state.refused.rationed(&call, now.cluster).flat_map(with_any_key));
+        scopes.extend(state.legacy_refused.rationed(&call, now.cluster).flat_map(with_any_key));
     }
     if !state.restrictions.is_empty() {
         let call = caller.scope_with_endpoint();
@@ -283,10 +283,10 @@ pub(super) fn with_any_key(calls: CallScope) -> impl Iterator<Item = CallScope> 
 /// (guaranteed share). The budget's own line is listed if the budget has a share of the limit. For a per-key limit, each line is
 /// listed twice: for this key, and for any key.
 fn limit_passages(state: &ResourceState, consumer: &Label, demands: &[Demand], now: Stamp) -> Vec<Passage> {
-    let budget_context = BudgetContext::of(&state.definition, consumer);
+    let budget_context = BudgetContext::of(&state.effective, consumer);
     let mut passages = Vec::with_capacity(demands.len());
     for demand in demands {
-        let limit = &state.definition.limits[demand.limit];
+        let limit = &state.effective.limits[demand.limit];
         if limit.shadow {
             continue;
         }

@@ -37,8 +37,8 @@ impl<K: Ord, V> SmallMap<K, V> {
         &mut self.0[index].1
     }
 
-    pub(crate) fn retain(&mut self, mut stays: impl FnMut(&K) -> bool) {
-        self.0.retain(|(key, _)| stays(key));
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
+        self.0.retain(|(key, _)| keep(key));
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {

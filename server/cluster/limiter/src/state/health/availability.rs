@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
+use super::gate::Gate;
 use crate::{
     model::{ClusterTime, DenialReason, KeyState, KeyStatus, Label, Nanos, Pause, Resource, StoredResource},
     state::StaticDefault,
@@ -48,39 +49,6 @@ pub(in crate::state) struct PausedUntil {
     until: Option<ClusterTime>,
     #[n(1)]
     reason: Label,
-}
-
-/// Whether a key may be used at all, regardless of its limits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Gate {
-    /// The key may be used now.
-    Open,
-    /// The key may not be used for `opens_in`, or until an operator intervenes if `opens_in` is `None`.
-    Shut { reason: DenialReason, opens_in: Option<Nanos> },
-}
-
-impl Gate {
-    fn paused(key: Label, pause: Pause) -> Gate {
-        let opens_in = pause.left;
-        Gate::Shut { reason: DenialReason::Paused { key, pause: Box::new(pause), calls: None }, opens_in }
-    }
-
-    /// Combines two checks of whether a key may be used. Returns the one that blocks the key for longer, or `self` on a tie.
-    pub(crate) fn and(self, other: Gate) -> Gate {
-        match (&self, &other) {
-            (_, Gate::Open) => self,
-            (Gate::Open, _) => other,
-            (Gate::Shut { opens_in: None, .. }, _) => self,
-            (_, Gate::Shut { opens_in: None, .. }) => other,
-            (Gate::Shut { opens_in: Some(own_wait), .. }, Gate::Shut { opens_in: Some(other_wait), .. }) => {
-                if own_wait >= other_wait {
-                    self
-                } else {
-                    other
-                }
-            }
-        }
-    }
 }
 
 impl StaticDefault for Availability {
@@ -174,7 +142,7 @@ impl Availability {
     }
 
     /// Ends the vendor's pauses of individual keys. Operator pauses stay.
-    pub(crate) fn end_waits_of_keys(&mut self) {
+    pub(crate) fn end_vendor_pauses_of_keys(&mut self) {
         for of_key in self.keys.values_mut() {
             of_key.vendor_pause = None;
         }

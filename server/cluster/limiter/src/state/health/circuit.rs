@@ -135,7 +135,7 @@ impl Circuit {
     }
 
     /// Extends the deadline of a probe to `end` after its lease was renewed, unless the probe has already timed out.
-    pub(crate) fn renewed(&mut self, permit: PermitId, end: ClusterTime, now: ClusterTime) {
+    pub(crate) fn extend_probe(&mut self, permit: PermitId, end: ClusterTime, now: ClusterTime) {
         if let Some(opened) = &mut self.opened
             && let Some(deadline) = opened.probes.get_mut(&permit)
             && now < *deadline
@@ -148,7 +148,7 @@ impl Circuit {
     /// `lease_end`.
     ///
     /// If the circuit has been half-open for long enough without a failed probe, this closes it and returns the new status.
-    pub(crate) fn granted(
+    pub(crate) fn record_grant(
         &mut self,
         permit: PermitId,
         lease_end: Option<ClusterTime>,
@@ -189,7 +189,7 @@ impl Circuit {
     ///
     /// Returns the new status if the circuit opened, opened again after a failed probe, or closed. If the circuit had closed by
     /// timeout and this call opens it again, the status is open.
-    pub(in crate::state) fn ended(
+    pub(in crate::state) fn record_outcome(
         &mut self,
         call: CountedCall,
         breaker: &CircuitBreaker,
@@ -249,8 +249,7 @@ impl Circuit {
     }
 
     fn count_success(&mut self, call: CountedCall, window: Nanos, now: ClusterTime) {
-        let succeeded = true;
-        self.calls.count(succeeded, window, now);
+        self.calls.count_success(window, now);
         // With evidence, the failures of calls that were granted after this one stay in the count.
         self.failures_in_row = if call.uses_evidence() {
             self.evidence.record_success(call.permit, call.endpoint, now)
@@ -266,9 +265,8 @@ impl Circuit {
         } else {
             Weight::Full
         };
-        let succeeded = false;
         match weight {
-            Weight::Full => self.calls.count(succeeded, window, now),
+            Weight::Full => self.calls.count_failure(window, now),
             Weight::InRowOnly => {}
             Weight::Ignored => return weight,
         }
@@ -436,11 +434,11 @@ mod tests {
 
         // A probe that starts just before that time holds back other calls only until the circuit closes.
         let mut circuit = Circuit { opened: Some(opened), ..Circuit::default() };
-        circuit.granted(PermitId(7), None, &breaker, ClusterTime(17));
+        circuit.record_grant(PermitId(7), None, &breaker, ClusterTime(17));
         assert_eq!(circuit.wait(&breaker, ClusterTime(17)), Nanos(1));
         assert_eq!(circuit.wait(&breaker, ClusterTime(18)), Nanos::ZERO);
         assert_eq!(circuit.status(&breaker, ClusterTime(18)), None);
-        let closed_status = circuit.granted(PermitId(8), None, &breaker, ClusterTime(18));
+        let closed_status = circuit.record_grant(PermitId(8), None, &breaker, ClusterTime(18));
         assert_eq!(closed_status.map(|closed_status| closed_status.state), Some(CircuitState::Closed));
         assert_eq!(circuit, Circuit::closed_after(PermitId(7)));
     }

@@ -111,7 +111,7 @@ impl Condition {
 
     /// Counts a grant, and debits it from the reduced rate (the pace), if there is one. The closure `window` returns
     /// [`Rates::window`].
-    pub fn granted(
+    pub fn record_grant(
         &mut self,
         permit: PermitId,
         cost: u64,
@@ -126,7 +126,7 @@ impl Condition {
     }
 
     /// Takes back the grant of a call that was never sent.
-    pub fn not_sent(&mut self, cost: u64, granted_at: ClusterTime, now: ClusterTime) {
+    pub fn refund_unsent(&mut self, cost: u64, granted_at: ClusterTime, now: ClusterTime) {
         self.throughput.uncount(cost, granted_at, now);
         self.not_accepted(cost, granted_at);
         if let Some(pace) = &mut self.pace {
@@ -144,7 +144,7 @@ impl Condition {
 
     /// Schedules the return to the full rate after a vendor pause that ends at `until`. If the rate is already reduced, its
     /// recovery is postponed. Otherwise the rate starts low at that time, and rises gradually.
-    pub fn held_back(&mut self, rates: Rates, until: ClusterTime, now: ClusterTime) {
+    pub fn ramp_up_after_pause(&mut self, rates: Rates, until: ClusterTime, now: ClusterTime) {
         match self.pace.as_mut().filter(|pace| !pace.is_over(now)) {
             Some(pace) => pace.postpone(until, now),
             None => self.ramp(rates, PaceCause::Pause, until.since(now), until, now),
@@ -187,7 +187,7 @@ impl Rates<'_> {
     pub fn ramp_after_pause(self, until: ClusterTime, now: ClusterTime) -> Option<Pace> {
         // A blank record has no measured throughput, so only the limits determine the ramp.
         let mut condition = Condition::default();
-        condition.held_back(self, until, now);
+        condition.ramp_up_after_pause(self, until, now);
         condition.pace
     }
 }

@@ -1,15 +1,17 @@
 //! The health of a resource's vendor: circuit breakers and paces (temporarily reduced rates of grants), by key.
 //!
-//! The limiter asks `obstruction` before it grants a permit, and then calls `granted` and `ended`. A *key* is a vendor
-//! credential, a *refusal* is a throttling response such as a 429, and a *ramp* is the gradual return to the full rate after a
-//! pause or outage. The methods that only serve to replay old Raft log entries are in `replay.rs`.
+//! The limiter asks `obstruction` before it grants a permit, and then calls `record_grant` and `record_outcome` (`outcomes.rs`).
+//! For example, after many failures with the key (vendor credential) `blue`, its circuit opens and obstructs that key. When the
+//! circuit closes, a *ramp* returns the key gradually to its full rate. `replay.rs` has the methods for old Raft log entries.
+
+mod outcomes;
 
 use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 
 use super::{
-    circuit::{Circuit, CountedCall},
+    circuit::Circuit,
     condition::{Condition, Obstruction},
     failed_calls::FailedCalls,
     rates::{Rates, time_for},
@@ -18,8 +20,8 @@ use super::{
 };
 use crate::{
     model::{
-        CallId, CallOutcome, CircuitBreaker, CircuitChange, CircuitState, CircuitStatus, ClusterTime, Label,
-        LogVersion, Nanos, PaceCause, PermitId, Resource, ResourceName, Retries, Scope, VendorCondition,
+        CallId, CallOutcome, CircuitChange, CircuitState, CircuitStatus, ClusterTime, Label, LogVersion,
+        Nanos, PaceCause, PermitId, Resource, ResourceName, Retries, VendorCondition,
     },
     state::{
         OpenCalls, SmallMap,
@@ -71,14 +73,6 @@ pub(crate) struct EndedCall<'a> {
     pub suspends_key: bool,
     /// The resource's unreleased permits, for counting calls in flight. `None` before log version 6, which introduced that.
     pub open_calls: Option<OpenCalls<'a>>,
-}
-
-/// How the end of a call affects one circuit.
-enum CircuitEffect {
-    /// The vendor rejected the key of this permit, so the circuit opens at once.
-    Trip(PermitId),
-    /// The circuit counts this outcome.
-    Count(CallOutcome),
 }
 
 /// The key under which `Conditions::by_key` stores the health of the whole resource.
@@ -162,7 +156,10 @@ impl Conditions {
 
     /// How long it would take to grant `cost` at the resource's recent rate of grants.
     pub(crate) fn time_to_grant(&self, cost: u64, now: ClusterTime) -> Nanos {
-        let rate = self.by_key.get(WHOLE_RESOURCE).map_or(0, |(_, whole)| whole.throughput.rate_of_load(now));
+        let rate = self
+            .by_key
+            .get(WHOLE_RESOURCE)
+            .map_or(0, |(_, whole)| whole.throughput.rate_since_traffic_began(now));
         time_for(cost, rate)
     }
 
@@ -190,7 +187,7 @@ impl Conditions {
     }
 
     /// If the permit is for a circuit breaker's test call, extends that call's deadline after its lease was renewed.
-    pub(crate) fn renewed(
+    pub(crate) fn extend_probe(
         &mut self,
         resource: &Resource,
         key: &Label,
@@ -206,7 +203,7 @@ impl Conditions {
                 continue;
             };
             let end = lease_end.min(granted_at + breaker.probe_timeout);
-            condition.circuit.renewed(permit, end, now);
+            condition.circuit.extend_probe(permit, end, now);
         }
     }
 
@@ -230,7 +227,7 @@ impl Conditions {
 
     /// Records that a permit was granted. Closes any circuit breaker that has been half-open for long enough without a failure,
     /// and returns those changes. The rate of grants then rises gradually, starting with this permit.
-    pub(crate) fn granted(
+    pub(crate) fn record_grant(
         &mut self,
         resource: &Resource,
         key: &Label,
@@ -246,107 +243,35 @@ impl Conditions {
             condition.throughput.count(cost, version, now);
             let breaker = resource.breaker_of(entry_key);
             let status_if_just_closed =
-                breaker.and_then(|breaker| condition.circuit.granted(permit, lease_end, breaker, now));
+                breaker.and_then(|breaker| condition.circuit.record_grant(permit, lease_end, breaker, now));
             condition.pace.take_if(|pace| pace.is_over(now));
             if let Some(circuit) = status_if_just_closed {
                 changes.push(condition.handle_circuit_change(resource, entry_key, circuit, version, now));
             }
             let measuring_window = || Rates::of_key(resource, entry_key, version).window;
-            condition.granted(permit, cost, measuring_window, version, now);
+            condition.record_grant(permit, cost, measuring_window, version, now);
         }
         changes
     }
 
     /// Removes a call that was never sent from the measured rates, and refunds it to any reduced rates that it was debited from.
-    pub(crate) fn not_sent(&mut self, key: &Label, cost: u64, granted_at: ClusterTime, now: ClusterTime) {
+    pub(crate) fn refund_unsent(
+        &mut self,
+        key: &Label,
+        cost: u64,
+        granted_at: ClusterTime,
+        now: ClusterTime,
+    ) {
         for entry_key in resource_and_key(&Label::default(), key) {
             if let Some(condition) = self.by_key.get_mut(entry_key) {
-                condition.not_sent(cost, granted_at, now);
+                condition.refund_unsent(cost, granted_at, now);
             }
         }
-    }
-
-    /// Passes the outcome of a call to the circuit breakers, and returns the circuits that changed state. When a circuit closes,
-    /// the rate of grants starts to rise gradually.
-    pub(crate) fn ended(
-        &mut self,
-        resource: &Resource,
-        key: &Label,
-        call: EndedCall,
-        version: LogVersion,
-        last_granted: PermitId,
-        now: ClusterTime,
-    ) -> Vec<CircuitChange> {
-        // Only older log versions track failing actions. Otherwise the factor is 1.
-        if resource.circuit_breaker.is_some() {
-            self.track_failing_action(call, version);
-        }
-        let threshold_factor = self.threshold_factor(call.action);
-
-        let whole = Label::default();
-        let mut changes = Vec::new();
-        for entry_key in resource_and_key(&whole, key) {
-            let Some(effect) = self.effect_on_circuit(resource, entry_key, call) else { continue };
-            let Some(breaker) = resource.breaker_of(entry_key) else { continue };
-            let condition = self.condition_mut(entry_key);
-            let new_status = match effect {
-                CircuitEffect::Trip(permit) => condition.circuit.trip(permit, breaker, last_granted, now),
-                CircuitEffect::Count(outcome) => {
-                    let breaker = &CircuitBreaker {
-                        consecutive_failures: breaker.consecutive_failures.saturating_mul(threshold_factor),
-                        ..*breaker
-                    };
-                    let counted = CountedCall {
-                        permit: call.permit,
-                        outcome,
-                        endpoint: call.action,
-                        key: entry_key,
-                        open_calls: call.open_calls,
-                    };
-                    condition.circuit.ended(counted, breaker, last_granted, now)
-                }
-            };
-            if let Some(circuit) = new_status {
-                changes.push(condition.handle_circuit_change(resource, entry_key, circuit, version, now));
-            }
-        }
-        changes
-    }
-
-    /// How a call affects the circuit that is stored under `entry_key`. `None` if the call does not concern that circuit.
-    fn effect_on_circuit(
-        &self,
-        resource: &Resource,
-        entry_key: &Label,
-        call: EndedCall,
-    ) -> Option<CircuitEffect> {
-        let scope = if entry_key.is_empty() { Scope::Resource } else { Scope::Key };
-        if call.suspends_key
-            && scope == Scope::Key
-            && let Some(permit) = call.permit
-        {
-            return Some(CircuitEffect::Trip(permit));
-        }
-
-        let is_user_defined = resource.circuit_breaker.as_ref().is_some_and(|breaker| breaker.scope == scope);
-        let is_probe =
-            self.by_key.get(entry_key).is_some_and(|(_, condition)| condition.circuit.is_probe(call.permit));
-        let outcome_counts = if is_user_defined {
-            // A call and its retries count once, but a probe (test call) always counts.
-            is_probe || !call.is_retry
-        } else if is_probe {
-            // A key's built-in breaker opens only if the vendor rejects the key. Other failures say nothing about the key.
-            call.outcome.succeeded() == Some(true)
-        } else {
-            return None;
-        };
-        // `Unknown` counts as neither success nor failure, but still ends a probe, so that the next one can start.
-        Some(CircuitEffect::Count(if outcome_counts { call.outcome } else { CallOutcome::Unknown }))
     }
 
     /// Schedules the key's return to the full rate after a vendor pause that ends at `until`. If the rate is already reduced, its
     /// recovery is postponed. Otherwise the rate starts low at that time, and rises gradually.
-    pub(crate) fn held_back(
+    pub(crate) fn ramp_up_after_pause(
         &mut self,
         resource: &Resource,
         key: &Label,
@@ -354,7 +279,7 @@ impl Conditions {
         version: LogVersion,
         now: ClusterTime,
     ) {
-        self.condition_mut(key).held_back(Rates::of_key(resource, key, version), until, now);
+        self.condition_mut(key).ramp_up_after_pause(Rates::of_key(resource, key, version), until, now);
     }
 
     /// The last permit that was granted before an operator resumed the key.

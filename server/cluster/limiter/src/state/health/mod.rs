@@ -6,6 +6,7 @@ pub(super) mod circuit_evidence;
 pub(super) mod condition;
 pub(super) mod conditions;
 pub(super) mod failed_calls;
+pub(super) mod gate;
 mod open_circuit;
 pub(super) mod pace;
 pub(super) mod rates;

@@ -2,7 +2,7 @@
 //!
 //! It has two uses. After a pause it is the *ramp*, which grants the waiting requests gradually instead of all at once. A ramp
 //! applies to a key, or to one limit that the vendor had blocked (`vendor_reported.rs`). After the vendor has throttled calls,
-//! log versions before 6 also use a pace to slow down. That one may stay flat for a while before it rises.
+//! log versions before 6 also use a pace to slow down, which may stay flat before it rises (`pace/legacy.rs`).
 //!
 //! A rate that rises from r to f within D has allowed N(t) = t · (r + (f − r) · t / 2D) by the time t. A request is granted once
 //! N(t) covers all earlier grants, regardless of its own cost. So a large request is never starved; the requests after it wait
@@ -11,12 +11,16 @@
 //! Rates are in millionths of a unit per second, and amounts in millionths of a unit. Rates are below 2^64 and times below 2^47
 //! ns (a day), so products fit in 128 bits.
 
+mod legacy;
+
 use minicbor::{Decode, Encode};
 
 use crate::model::{ClusterTime, NANOS_PER_SECOND, Nanos, PaceCause, PaceStatus};
 
 /// Rates and amounts are stored in millionths of a unit.
 pub(crate) const MICROS: u64 = 1_000_000;
+
+const UNUSED_ALLOWANCE_LASTS: Nanos = Nanos::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Pace {
@@ -71,19 +75,23 @@ struct Segment {
     lasts: u64,
 }
 
+impl Segment {
+    /// The progress after `passed` nanoseconds, which must be at most `lasts`.
+    fn progress(&self, passed: u64) -> Progress {
+        let Segment { from, to, lasts } = *self;
+        // The cast is safe: the gain is at most `to - from`.
+        let gain = (u128::from(to - from) * u128::from(passed) / u128::from(lasts.max(1))) as u64;
+        let mean_rate = from + gain / 2;
+        Progress { rate: from + gain, integral: u128::from(mean_rate) * u128::from(passed) }
+    }
+}
+
 /// How far a pace has risen.
 struct Progress {
     rate: u64,
     /// The rate times nanoseconds, summed over the rise so far. Divided by a second, it is the amount that the rise has allowed.
     integral: u128,
 }
-
-/// How long a probing pace keeps unused allowance: enough to make up for a late timer, but not enough for a burst.
-const SPACED_CREDIT: Nanos = Nanos::from_millis(2);
-/// Replaces `SPACED_CREDIT` at high rates, where network jitter bunches the calls anyway.
-const FAST_CREDIT: Nanos = Nanos::from_millis(50);
-/// The highest rate that uses `SPACED_CREDIT`: 40 calls a second.
-const SPACED_RATE_MAX: u64 = 40 * MICROS;
 
 fn is_zero(span: &Nanos) -> bool {
     span.is_zero()
@@ -103,19 +111,6 @@ impl Pace {
             flat_for: Nanos::ZERO,
             probing: None,
         }
-    }
-
-    /// Creates a pace that rises by doubling from `from` to `full`.
-    pub(crate) fn probing(began: ClusterTime, from: u64, full: u64, probing: Probing) -> Pace {
-        let probing = Some(probing);
-        let pace = Pace { probing, ..Pace::rising(began, from.max(1), full, Nanos::ZERO) }
-            .because(PaceCause::Refusals);
-        Pace { duration: Nanos(pace.segments().map(|segment| segment.lasts).sum()), ..pace }
-    }
-
-    /// Holds the initial rate for the duration `flat_for` before the rise.
-    pub(crate) fn level_for(self, flat_for: Nanos) -> Pace {
-        Pace { flat_for, ..self }
     }
 
     pub(crate) fn because(self, cause: PaceCause) -> Pace {
@@ -197,21 +192,14 @@ impl Pace {
     /// Debits the cost of a granted request.
     pub(crate) fn spend(&mut self, cost: u64, now: ClusterTime) {
         let rate = self.rate(now);
-        let credit = self.unused_allowance_lasts(rate, cost);
+        let credit = match self.probing {
+            None => UNUSED_ALLOWANCE_LASTS,
+            Some(_) => Probing::unused_allowance_lasts(rate, cost),
+        };
         // Keep only the unused allowance that accrues within `credit`, and treat older allowance as spent.
         let kept = u128::from(rate) * u128::from(credit.0) / u128::from(NANOS_PER_SECOND);
         let expired = self.allowed(now).saturating_sub(kept);
         self.spent = self.spent.max(expired) + u128::from(cost) * u128::from(MICROS);
-    }
-
-    /// How long unused allowance is kept while calls of this `cost` are granted at `rate`.
-    fn unused_allowance_lasts(&self, rate: u64, cost: u64) -> Nanos {
-        let call_rate = rate / cost.max(1);
-        match self.probing {
-            None => Nanos::from_secs(1),
-            Some(_) if call_rate <= SPACED_RATE_MAX => SPACED_CREDIT,
-            Some(_) => FAST_CREDIT,
-        }
     }
 
     /// Refunds a call that was never sent. Does nothing if the permit was granted before the pace began, because
@@ -250,62 +238,11 @@ impl Pace {
     }
 
     fn progress(&self, now: ClusterTime) -> Progress {
-        let mut nanos_left = self.nanos_risen(now);
-        let mut rate = self.from;
-        let mut integral = 0;
-        for Segment { from, to, lasts } in self.segments() {
-            let passed = nanos_left.min(lasts);
-            // The cast is safe: the gain is at most `to - from`.
-            let gain = (u128::from(to - from) * u128::from(passed) / u128::from(lasts.max(1))) as u64;
-            rate = from + gain;
-            nanos_left -= passed;
-            let mean_rate = from + gain / 2;
-            integral += u128::from(mean_rate) * u128::from(passed);
-            if nanos_left == 0 {
-                break;
-            }
+        let nanos_risen = self.nanos_risen(now);
+        match self.probing {
+            None => Segment { from: self.from, to: self.full, lasts: self.duration.0 }.progress(nanos_risen),
+            Some(probing) => self.probing_progress(probing, nanos_risen),
         }
-        Progress { rate, integral }
-    }
-
-    /// The rate at which the rise ends.
-    ///
-    /// A probing pace goes a quarter beyond the full rate. The resource's limits still cap the grants, but the pace keeps them
-    /// evenly spaced while they test a vendor whose real limit is about the full rate.
-    fn final_rate(&self) -> u64 {
-        if self.probing.is_some() { self.full.saturating_add(self.full / 4) } else { self.full }
-    }
-
-    /// The linear stretches of the rise. Only a probing pace has more than one.
-    fn segments(&self) -> impl Iterator<Item = Segment> {
-        let first = match self.probing {
-            Some(probing) => {
-                // Rise to `steep_from`, but at most to twice the initial rate.
-                let gain = probing.steep_from.saturating_sub(self.from).min(self.from);
-                self.segment(self.from, gain, probing.doubles_in)
-            }
-            None => Segment { from: self.from, to: self.full, lasts: self.duration.0 },
-        };
-        std::iter::successors(Some(first), |last| self.segment_after(last))
-    }
-
-    /// Each later segment doubles the rate, in a quarter of the first doubling time.
-    fn segment_after(&self, last: &Segment) -> Option<Segment> {
-        let probing = self.probing?;
-        if last.to == 0 || last.to >= self.final_rate() {
-            return None;
-        }
-        let from = last.to;
-        let gain_to_double = from;
-        Some(self.segment(from, gain_to_double, Nanos(probing.doubles_in.0 / 4)))
-    }
-
-    /// Raises the rate `from` by `gain`, at a slope that would double it in `doubles_in`. It stops at `final_rate`.
-    fn segment(&self, from: u64, gain: u64, doubles_in: Nanos) -> Segment {
-        let to = from.saturating_add(gain).min(self.final_rate());
-        // The cast is safe: `to - from` is at most `from`.
-        let lasts = (u128::from(doubles_in.0) * u128::from(to - from) / u128::from(from.max(1))) as u64;
-        Segment { from, to, lasts }
     }
 
     /// How long the rate has been rising, in nanoseconds.

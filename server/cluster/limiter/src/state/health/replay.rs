@@ -61,7 +61,7 @@ impl Conditions {
 
     /// Handles a refusal that applies to all calls with this key, before log version 6.
     /// Returns the end of the pause if a pause starts or gets longer. Versions before 4 only halve the rate here.
-    pub(crate) fn refused(
+    pub(crate) fn record_refusal(
         &mut self,
         resource: &Resource,
         key: &Label,
@@ -109,13 +109,13 @@ impl Condition {
         now: ClusterTime,
     ) {
         if (LogVersion::PACES_FOLLOW_ACCEPTED_RATE..LogVersion::CONTROLLER_RESTRICTS).contains(&version) {
-            self.load.granted(cost, window, now);
+            self.load.record_grant(cost, window, now);
         }
         if let Some(backoff) = &mut self.backoff {
-            backoff.granted(permit, now);
+            backoff.record_grant(permit, now);
         }
         if let Some(pacer) = &mut self.pacer {
-            pacer.granted(permit, cost, now);
+            pacer.record_grant(permit, cost, now);
         }
     }
 
@@ -155,7 +155,7 @@ impl Condition {
         let measured = if crate::seeded_bug!("young-loads-look-small") {
             self.throughput.rate(now)
         } else {
-            self.throughput.rate_of_load(now)
+            self.throughput.rate_since_traffic_began(now)
         };
         let full = full.max(measured);
         let reduced_rate = pace.as_ref().map(|pace| pace.rate(now));

@@ -2,7 +2,7 @@
 //!
 //! They have two sources. A *stated wait* comes from the vendor, for example in `Retry-After`. A *restriction* comes from the
 //! controller, which runs on the Raft leader and infers from failed calls how to slow down. `restrictions.rs` stores one
-//! `RestrictedScope` per group. It calls `gate` before a permit is granted, and `granted` afterwards.
+//! `RestrictedScope` per group. It calls `gate` before a permit is granted, and `record_grant` afterwards.
 
 use minicbor::{Decode, Encode};
 
@@ -152,7 +152,7 @@ impl RestrictedScope {
     }
 
     /// Records a grant, which postpones the next permit under the ramp, the pause and the reduced rate.
-    pub fn granted(&mut self, cost: u64, now: ClusterTime) {
+    pub fn record_grant(&mut self, cost: u64, now: ClusterTime) {
         if let Some(ramp) = self.wait.as_mut().and_then(|wait| wait.ramp.as_mut()) {
             ramp.spend(cost, now);
         }
@@ -169,7 +169,7 @@ impl RestrictedScope {
     }
 
     /// Gives the turn of a call that was never sent to the next call.
-    pub fn not_sent(&mut self, cost: u64, granted_at: ClusterTime) {
+    pub fn refund_unsent(&mut self, cost: u64, granted_at: ClusterTime) {
         if let Some(ramp) = self.wait.as_mut().and_then(|wait| wait.ramp.as_mut()) {
             ramp.refund(cost, granted_at);
         }

@@ -67,8 +67,8 @@ impl RestrictedSlots {
         }
     }
 
-    pub(crate) fn retain(&mut self, stays: impl Fn(&RestrictedCounter) -> bool) {
-        let staying = self.0.iter().filter(|(_, counter)| stays(counter));
-        self.0 = staying.map(|(scope_value, counter)| (scope_value.clone(), counter.clone())).collect();
+    pub(crate) fn retain(&mut self, keep: impl Fn(&RestrictedCounter) -> bool) {
+        let kept = self.0.iter().filter(|(_, counter)| keep(counter));
+        self.0 = kept.map(|(scope_value, counter)| (scope_value.clone(), counter.clone())).collect();
     }
 }

@@ -1,8 +1,8 @@
 //! The table of a resource's paused or slowed calls. The limiter checks it with `gate` before it grants a permit.
 //!
 //! Each entry covers a *group* of calls (a `CallScope`), such as all searches with the API key `blue`. A group's *shape* says
-//! which labels it names, here the operation and the key. A group has two kinds of *bounds*: waits that the vendor has stated, as
-//! in `Retry-After`, and restrictions that the controller on the Raft leader has inferred from failed calls.
+//! which labels it names, here the operation and the key. A group is held back by waits that the vendor has stated, as in
+//! `Retry-After`, and by restrictions that the controller on the Raft leader has inferred from failed calls.
 
 use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
@@ -83,12 +83,12 @@ impl Restrictions {
     }
 
     pub(in crate::state) fn are_over(&self, now: ClusterTime) -> bool {
-        self.by_group.iter().all(|(_, bounds)| bounds.is_over(now))
+        self.by_group.iter().all(|(_, group)| group.is_over(now))
     }
 
     /// Pauses the group `calls` for a wait that the vendor has stated. Returns `false` if the table is full.
     pub(crate) fn hold(&mut self, calls: &CallScope, wait: StatedWait, now: ClusterTime) -> bool {
-        self.update_group(calls, now, |bounds| bounds.hold(wait))
+        self.update_group(calls, now, |group| group.hold(wait))
     }
 
     /// Sets one of the controller's restrictions, or ends it if `until` has passed. If the table is full, the restriction is
@@ -100,54 +100,54 @@ impl Restrictions {
         until: ClusterTime,
         now: ClusterTime,
     ) {
-        self.update_group(calls, now, |bounds| bounds.restrict(restriction, until, now));
+        self.update_group(calls, now, |group| group.restrict(restriction, until, now));
     }
 
     /// Whether the call may be made now. If several groups block it, returns the block that ends last.
     pub(crate) fn gate(&self, call: &ScopedCall, is_retry: bool, now: ClusterTime) -> Gate {
         let mut gate = Gate::Open;
-        for (calls, bounds) in self.stored_groups_of(call) {
-            gate = gate.and(bounds.gate(&calls, is_retry, now));
+        for (calls, group) in self.stored_groups_of(call) {
+            gate = gate.and(group.gate(&calls, is_retry, now));
         }
         gate
     }
 
     /// The groups that contain the call, and whose calls compete for permits at a reduced rate.
     pub(crate) fn paced(&self, call: &ScopedCall, now: ClusterTime) -> impl Iterator<Item = CallScope> {
-        self.stored_groups_of(call).filter(move |(_, bounds)| bounds.is_paced(now)).map(|(calls, _)| calls)
+        self.stored_groups_of(call).filter(move |(_, group)| group.is_paced(now)).map(|(calls, _)| calls)
     }
 
     /// The controller's pauses that cover the call.
     pub(crate) fn pauses(&self, call: &ScopedCall, now: ClusterTime) -> impl Iterator<Item = ProbedPause> {
-        self.stored_groups_of(call).filter_map(move |(_, bounds)| bounds.probed_pause(now))
+        self.stored_groups_of(call).filter_map(move |(_, group)| group.probed_pause(now))
     }
 
     pub(crate) fn has_reduced_rate(&self, call: &ScopedCall, now: ClusterTime) -> bool {
-        self.stored_groups_of(call).any(|(_, bounds)| bounds.has_reduced_rate(now))
+        self.stored_groups_of(call).any(|(_, group)| group.has_reduced_rate(now))
     }
 
     /// Whether a wait that the vendor states should delay only the call that received it, and not this whole group.
     pub(crate) fn has_own_waits(&self, calls: &CallScope, now: ClusterTime) -> bool {
-        self.by_group.get(calls).is_some_and(|bounds| bounds.has_own_waits(now))
+        self.by_group.get(calls).is_some_and(|group| group.has_own_waits(now))
     }
 
-    /// Counts a grant in each group that contains the call. Also removes such a group if all its bounds have ended.
-    pub(crate) fn granted(&mut self, call: &ScopedCall, cost: u64, now: ClusterTime) {
-        self.update_groups_of(call, now, |bounds| bounds.granted(cost, now));
+    /// Counts a grant in each group that contains the call. Also removes such a group if nothing restricts it any more.
+    pub(crate) fn record_grant(&mut self, call: &ScopedCall, cost: u64, now: ClusterTime) {
+        self.update_groups_of(call, now, |group| group.record_grant(cost, now));
     }
 
     /// Gives the turn of a call that was never sent to the next call, in each group that contains it.
-    pub(crate) fn not_sent(
+    pub(crate) fn refund_unsent(
         &mut self,
         call: &ScopedCall,
         cost: u64,
         granted_at: ClusterTime,
         now: ClusterTime,
     ) {
-        self.update_groups_of(call, now, |bounds| bounds.not_sent(cost, granted_at));
+        self.update_groups_of(call, now, |group| group.refund_unsent(cost, granted_at));
     }
 
-    /// Ends all bounds of the keys that an operator has resumed, and counts the resume.
+    /// Ends all waits and restrictions of the keys that an operator has resumed, and counts the resume.
     pub(crate) fn resume(&mut self, is_affected: impl Fn(&Label) -> bool) {
         self.resumes += 1;
         self.retain_mut(|calls, _| !is_affected(&calls.key));
@@ -155,19 +155,19 @@ impl Restrictions {
 
     /// Ends the controller's restrictions after an edit. The stated waits of the remaining `keys` stay.
     pub(crate) fn redefine(&mut self, keys: &[Label], now: ClusterTime) {
-        self.retain_mut(|calls, bounds| {
-            bounds.clear_controller_restrictions();
+        self.retain_mut(|calls, group| {
+            group.clear_controller_restrictions();
             let covers_all_keys = calls.key.is_empty();
-            !bounds.is_over(now) && (covers_all_keys || keys.contains(&calls.key))
+            !group.is_over(now) && (covers_all_keys || keys.contains(&calls.key))
         });
     }
 
     /// The controller's restrictions that are in force, each with its calls and its end.
     pub(crate) fn in_force(&self, now: ClusterTime) -> Vec<(CallScope, Restriction, ClusterTime)> {
         let mut all = Vec::new();
-        for (calls, bounds) in self.by_group.iter() {
+        for (calls, group) in self.by_group.iter() {
             all.extend(
-                bounds.restrictions(now).map(|(restriction, until)| (calls.clone(), restriction, until)),
+                group.restrictions(now).map(|(restriction, until)| (calls.clone(), restriction, until)),
             );
         }
         all
@@ -187,11 +187,11 @@ impl Restrictions {
     /// The paused or slowed groups that are narrower than a key, longest wait first.
     pub(crate) fn describe(&self, now: ClusterTime) -> Vec<RefusedCalls> {
         let mut described = Vec::new();
-        for (calls, bounds) in self.by_group.iter().filter(|(calls, _)| calls.is_narrow()) {
+        for (calls, group) in self.by_group.iter().filter(|(calls, _)| calls.is_narrow()) {
             // The pause of a broken endpoint delays only retries, so describe it as a retry would see it.
-            let as_retry = bounds.probed_pause(now).is_some_and(|pause| pause.is_broken);
-            let pause = bounds.pause(as_retry, now);
-            let pace = if pause.is_none() { bounds.pace(now) } else { None };
+            let as_retry = group.probed_pause(now).is_some_and(|pause| pause.is_broken);
+            let pause = group.pause(as_retry, now);
+            let pace = if pause.is_none() { group.pace(now) } else { None };
             if pause.is_some() || pace.is_some() {
                 described.push(RefusedCalls { calls: calls.clone(), pause, pace });
             }
@@ -204,8 +204,8 @@ impl Restrictions {
 
     fn stored_groups_of(&self, call: &ScopedCall) -> impl Iterator<Item = (CallScope, &RestrictedScope)> {
         call.groups(self.shapes).into_iter().filter_map(|calls| {
-            let bounds = self.by_group.get(&calls)?;
-            Some((calls, bounds))
+            let group = self.by_group.get(&calls)?;
+            Some((calls, group))
         })
     }
 
@@ -222,34 +222,34 @@ impl Restrictions {
         }
     }
 
-    /// Changes a group, and stores it only if a bound remains. Returns `false` if the table has no room for it.
+    /// Changes a group, and stores it only if a wait or restriction remains. Returns `false` if the table has no room for it.
     fn update_group(
         &mut self,
         calls: &CallScope,
         now: ClusterTime,
         change: impl FnOnce(&mut RestrictedScope),
     ) -> bool {
-        // A group that is not stored has no bounds yet.
-        let mut bounds = self.by_group.remove(calls).unwrap_or_default();
-        change(&mut bounds);
+        // A group that is not stored is not restricted yet.
+        let mut group = self.by_group.remove(calls).unwrap_or_default();
+        change(&mut group);
         if self.by_group.len() >= GROUPS_MAX {
             self.retain_mut(|_, other| !other.is_over(now));
         }
         let has_room = self.by_group.len() < GROUPS_MAX;
-        if has_room && !bounds.is_over(now) {
+        if has_room && !group.is_over(now) {
             self.shapes.add(calls.shape());
-            self.by_group.insert(calls.clone(), bounds);
+            self.by_group.insert(calls.clone(), group);
         }
         self.forget_shapes_if_empty();
         has_room
     }
 
-    /// Keeps the groups for which `stays` returns `true`, with any changes that it makes to their bounds.
-    fn retain_mut(&mut self, stays: impl Fn(&CallScope, &mut RestrictedScope) -> bool) {
-        for (calls, bounds) in std::mem::take(&mut self.by_group).iter() {
-            let mut bounds = bounds.clone();
-            if stays(calls, &mut bounds) {
-                self.by_group.insert(calls.clone(), bounds);
+    /// Keeps the groups for which `keep` returns `true`, with any changes that it makes to them.
+    fn retain_mut(&mut self, keep: impl Fn(&CallScope, &mut RestrictedScope) -> bool) {
+        for (calls, group) in std::mem::take(&mut self.by_group).iter() {
+            let mut group = group.clone();
+            if keep(calls, &mut group) {
+                self.by_group.insert(calls.clone(), group);
             }
         }
         self.forget_shapes_if_empty();

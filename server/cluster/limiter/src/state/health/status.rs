@@ -24,13 +24,13 @@ impl ResourceState {
 
     /// The circuit and the reduced rate of each key that has one of them.
     pub(crate) fn vendor_conditions(&self, now: ClusterTime) -> Vec<VendorCondition> {
-        let mut conditions = self.conditions.describe(&self.definition, now);
+        let mut conditions = self.conditions.describe(&self.effective, now);
         if self.restrictions.is_empty() {
             return conditions;
         }
         // Merge the controller's reduced rates into `conditions`, which is sorted by key.
         let whole_resource = Label::default();
-        for key in std::iter::once(&whole_resource).chain(&self.definition.keys) {
+        for key in std::iter::once(&whole_resource).chain(&self.effective.keys) {
             let Some(pace) = self.restrictions.pace_of_key(key, now) else { continue };
             match conditions.binary_search_by(|condition| condition.key.cmp(key)) {
                 Ok(index) => conditions[index].pace = Some(pace),
@@ -45,7 +45,7 @@ impl ResourceState {
     pub(crate) fn refused_calls(&self, now: ClusterTime) -> Vec<RefusedCalls> {
         let mut refused = self.restrictions.describe(now);
         // Add the groups that log versions before 6 store in a separate table.
-        refused.extend(self.refused.describe(now));
+        refused.extend(self.legacy_refused.describe(now));
         refused
     }
 
@@ -57,7 +57,7 @@ impl ResourceState {
         if stored.pause.is_none() {
             stored.pause = self.restrictions.pause_of_key(&Label::default(), now);
         }
-        for key in &self.definition.keys {
+        for key in &self.effective.keys {
             let Some(pause) = self.restrictions.pause_of_key(key, now) else { continue };
             match stored.keys.iter_mut().find(|status| status.key == *key) {
                 Some(status) => {
@@ -71,6 +71,6 @@ impl ResourceState {
             }
         }
         // Keys were appended above, so restore the order of the definition.
-        stored.keys.sort_by_key(|status| self.definition.keys.iter().position(|key| *key == status.key));
+        stored.keys.sort_by_key(|status| self.effective.keys.iter().position(|key| *key == status.key));
     }
 }

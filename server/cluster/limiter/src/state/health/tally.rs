@@ -27,13 +27,21 @@ pub(crate) struct Outcomes {
 }
 
 impl OutcomeWindow {
-    /// Counts one more call.
-    pub(crate) fn count(&mut self, succeeded: bool, window: Nanos, now: ClusterTime) {
+    pub(crate) fn count_success(&mut self, window: Nanos, now: ClusterTime) {
+        self.advance_to(window, now).calls += 1;
+    }
+
+    pub(crate) fn count_failure(&mut self, window: Nanos, now: ClusterTime) {
+        let outcomes = self.advance_to(window, now);
+        outcomes.calls += 1;
+        outcomes.failures += 1;
+    }
+
+    /// Drops the expired sub-windows, and returns the counts of the sub-window that contains `now`.
+    fn advance_to(&mut self, window: Nanos, now: ClusterTime) -> &mut Outcomes {
         let newest = sub_window_number(window, now);
         self.sub_windows.retain(|number, _| *number + SUB_WINDOWS > newest);
-        let outcomes = self.sub_windows.entry(newest).or_default();
-        outcomes.calls += 1;
-        outcomes.failures += u64::from(!succeeded);
+        self.sub_windows.entry(newest).or_default()
     }
 
     /// Calls and failures in the window that ends now.

@@ -29,7 +29,8 @@ impl Throughput {
 
     pub(crate) fn count(&mut self, cost: u64, version: LogVersion, now: ClusterTime) {
         *self = self.advanced_to(now);
-        // Record when traffic starts, for `rate_of_load`. Log version 1 did not, and its entries must replay unchanged.
+        // Record when traffic starts, for `rate_since_traffic_began`. Log version 1 did not, and its entries must replay
+        // unchanged.
         if version >= LogVersion::YOUNG_LOADS_ARE_MEASURED
             && self.granted == 0
             && self.granted_previously == 0
@@ -64,7 +65,7 @@ impl Throughput {
 
     /// The recent rate of grants. Unlike `rate`, this does not underestimate traffic that began within the last two intervals: it
     /// divides by the time since the traffic began, or by one second if that is longer.
-    pub(crate) fn rate_of_load(self, now: ClusterTime) -> u64 {
+    pub(crate) fn rate_since_traffic_began(self, now: ClusterTime) -> u64 {
         let current = self.advanced_to(now);
         let interval_rate = self.rate(now);
         let Some(began) = current.began else { return interval_rate };

@@ -160,7 +160,7 @@ enum Cause {
 impl Backoff {
     /// Counts a grant, and remembers the first permit after the pause as the probe, whose call shows whether the vendor still
     /// refuses calls.
-    pub fn granted(&mut self, permit: PermitId, now: ClusterTime) {
+    pub fn record_grant(&mut self, permit: PermitId, now: ClusterTime) {
         if self.paused_until <= now {
             self.probe.get_or_insert(permit);
         }
@@ -248,7 +248,7 @@ impl Condition {
 
     /// Counts the refusal, and returns a new backoff if there have been enough refusals to start one.
     fn new_backoff(&mut self, rates: Rates, refusal: Refusal, now: ClusterTime) -> Option<Backoff> {
-        self.load.refused(refusal.cost, refusal.granted_at, rates.window, now);
+        self.load.record_refusal(refusal.cost, refusal.granted_at, rates.window, now);
         self.backoff.take_if(|last| now.since(last.level_ends) >= rates.rules.pace_recovery);
         let (cause, since) = self.weigh_refusal(rates, now)?;
         let mut backoff = Backoff {

@@ -81,7 +81,7 @@ impl RecentCalls {
     }
 
     /// Counts a grant. `window` is called only when a new interval begins.
-    pub fn granted(&mut self, cost: u64, window: impl FnOnce() -> Nanos, now: ClusterTime) {
+    pub fn record_grant(&mut self, cost: u64, window: impl FnOnce() -> Nanos, now: ClusterTime) {
         let newest = self.current_or_new_interval(window, now);
         newest.accepted = newest.accepted.saturating_add(cost);
     }
@@ -94,7 +94,13 @@ impl RecentCalls {
     }
 
     /// Counts a refusal in the interval of its grant, or in the current interval if the time of the grant is unknown.
-    pub fn refused(&mut self, cost: u64, granted_at: Option<ClusterTime>, window: Nanos, now: ClusterTime) {
+    pub fn record_refusal(
+        &mut self,
+        cost: u64,
+        granted_at: Option<ClusterTime>,
+        window: Nanos,
+        now: ClusterTime,
+    ) {
         let interval = match granted_at.and_then(|at| self.containing(at)) {
             Some(interval) => interval,
             None => self.current_or_new_interval(|| window, now),

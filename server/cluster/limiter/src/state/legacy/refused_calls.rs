@@ -106,7 +106,7 @@ impl RefusedScopes {
     /// `false` if the refusal was not stored, because the table is full of paused groups.
     ///
     /// A group that is refused for the first time has no call history yet, so it starts with a copy of the history of its key.
-    pub(crate) fn refused(
+    pub(crate) fn record_refusal(
         &mut self,
         calls: &CallScope,
         is_inferred: bool,
@@ -135,7 +135,7 @@ impl RefusedScopes {
             if refused.until < until {
                 (refused.until, refused.reason) = (until, reason.clone());
             }
-            refused.condition.held_back(rates, refused.until, now);
+            refused.condition.ramp_up_after_pause(rates, refused.until, now);
         }
         self.by_scope.insert(calls.clone(), refused);
         true
@@ -206,7 +206,7 @@ impl RefusedScopes {
     }
 
     /// Counts a grant in every refused group of calls that contains the call. Removes those groups that have fully recovered.
-    pub(crate) fn granted(
+    pub(crate) fn record_grant(
         &mut self,
         call: &CallScope,
         permit: PermitId,
@@ -222,13 +222,13 @@ impl RefusedScopes {
             }
             let window = refused.window.unwrap_or(PAUSE_MIN);
             refused.condition.throughput.count(cost, version, now);
-            refused.condition.granted(permit, cost, || window, version, now);
+            refused.condition.record_grant(permit, cost, || window, version, now);
         }
         self.forget_shapes_if_empty();
     }
 
     /// Takes back the grant of a call that was never sent, in every refused group of calls that contains the call.
-    pub(crate) fn not_sent(
+    pub(crate) fn refund_unsent(
         &mut self,
         call: &CallScope,
         cost: u64,
@@ -237,7 +237,7 @@ impl RefusedScopes {
     ) {
         for calls in self.of_call(call) {
             let Some(refused) = self.by_scope.get_mut(&calls) else { continue };
-            refused.condition.not_sent(cost, granted_at, now);
+            refused.condition.refund_unsent(cost, granted_at, now);
         }
     }
 
@@ -426,7 +426,7 @@ mod tests {
             call: None,
             was_reported: false,
         };
-        scopes.refused(
+        scopes.record_refusal(
             &calls,
             is_inferred,
             (rates, &Conditions::default()),

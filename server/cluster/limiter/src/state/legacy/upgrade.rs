@@ -13,7 +13,7 @@ impl ResourceState {
         for limit in &mut self.limits {
             limit.legacy_reduced_slots = LazyDefault::default();
         }
-        for (calls, until, reason) in std::mem::take(&mut self.refused).pauses(now) {
+        for (calls, until, reason) in std::mem::take(&mut self.legacy_refused).pauses(now) {
             self.restrictions.hold(calls, StatedWait { until, reason: reason.clone(), ramp: None }, now);
         }
     }

@@ -116,7 +116,12 @@ impl UsableSlots {
     }
 
     /// Records a refusal, and returns whether lowered slots handle it, so that the rate of grants need not fall.
-    pub(crate) fn refused(&mut self, scope_value: &Label, refusal: &SlotRefusal, now: ClusterTime) -> bool {
+    pub(crate) fn record_refusal(
+        &mut self,
+        scope_value: &Label,
+        refusal: &SlotRefusal,
+        now: ClusterTime,
+    ) -> bool {
         // The vendor refuses even a single call, so the number of calls at once is not the cause.
         if refusal.beside == 0 {
             self.forget(scope_value);
@@ -126,17 +131,17 @@ impl UsableSlots {
             return false;
         }
         let mut adaptation = self.0.get(scope_value).cloned().unwrap_or_default();
-        let is_lowered = adaptation.refused(refusal, now);
+        let is_lowered = adaptation.record_refusal(refusal, now);
         self.0.insert(scope_value.clone(), adaptation);
         is_lowered
     }
 
     /// Records a success at a limit with `defined` slots.
-    pub(crate) fn served(&mut self, scope_value: &Label, defined: u32, now: ClusterTime) {
+    pub(crate) fn record_success(&mut self, scope_value: &Label, defined: u32, now: ClusterTime) {
         let Some(adaptation) = self.0.get_mut(scope_value) else { return };
         adaptation.evidence = adaptation.evidence.saturating_sub(1);
         let has_waited_long = now.since(adaptation.refused_at) >= TRY_AFTER;
-        adaptation.lowered.iter_mut().for_each(|lowered| lowered.served(has_waited_long));
+        adaptation.lowered.iter_mut().for_each(|lowered| lowered.record_success(has_waited_long));
         adaptation.lowered.take_if(|lowered| lowered.usable >= defined);
         if adaptation.is_over(now) {
             self.forget(scope_value);
@@ -159,7 +164,7 @@ impl Adaptation {
             && self.lowered.is_none_or(|lowered| lowered.until <= now)
     }
 
-    fn refused(&mut self, refusal: &SlotRefusal, now: ClusterTime) -> bool {
+    fn record_refusal(&mut self, refusal: &SlotRefusal, now: ClusterTime) -> bool {
         self.lowered.take_if(|lowered| lowered.until <= now);
         if self.evidence == 0 || now.since(self.refused_at) > EVIDENCE_LASTS {
             (self.evidence, self.sole_action) = (0, Some(refusal.action.clone()));
@@ -212,7 +217,7 @@ impl Adaptation {
 
 impl Lowered {
     /// Counts a success, and adds slots on trial after enough successes.
-    fn served(&mut self, has_waited_long: bool) {
+    fn record_success(&mut self, has_waited_long: bool) {
         (self.successes, self.was_refused_last) = (self.successes + 1, false);
         let added = self.usable - self.accepted;
         let needed = match added {

@@ -40,7 +40,7 @@ pub(crate) struct LimitState {
     /// For a limit on a dimension, such as LLM tokens: how many calls in a row have passed without stating an amount.
     #[cbor(n(5), default, skip_if = "crate::model::is_zero")]
     pub uncounted_calls: u64,
-    /// The reduced slots under log version 5, kept for replaying its entries. Later versions use `restricted`.
+    /// The reduced slots under log version 5, kept for replaying its entries. Later versions use `restricted_slots`.
     #[cbor(n(6), default, skip_if = "UsableSlots::is_empty")]
     pub legacy_reduced_slots: LazyDefault<UsableSlots>,
     /// For a rate limit: the part of each counter's use that is by callers outside Tollgate.
@@ -48,7 +48,7 @@ pub(crate) struct LimitState {
     pub by_others: LazyDefault<UseByOthers>,
     /// For a concurrency limit: the counters at which fewer slots are usable than the definition allows.
     #[cbor(n(8), default, skip_if = "RestrictedSlots::is_empty")]
-    pub restricted: LazyDefault<RestrictedSlots>,
+    pub restricted_slots: LazyDefault<RestrictedSlots>,
 }
 
 /// The counters of a limit. Their kind matches its definition.
@@ -60,21 +60,36 @@ pub(crate) enum Counters {
     Slots(#[n(0)] Scoped<Slots>),
 }
 
+/// A temporary cap on the slots of one counter of a concurrency limit.
+pub(crate) struct SlotReduction {
+    pub usable: u32,
+    /// The latest time at which the cap ends.
+    pub until: ClusterTime,
+}
+
 impl LimitState {
     /// The parameters of a concurrency limit, with only the slots that are usable for this key, consumer or subject.
-    pub(crate) fn in_use(&self, defined: &Concurrency, scope_value: &Label, now: ClusterTime) -> Concurrency {
-        let slots =
-            self.lowered(scope_value, now).map_or(defined.slots, |(slots, _)| slots.min(defined.slots));
+    pub(crate) fn usable_concurrency(
+        &self,
+        defined: &Concurrency,
+        scope_value: &Label,
+        now: ClusterTime,
+    ) -> Concurrency {
+        let slots = match self.slot_reduction(scope_value, now) {
+            Some(reduction) => reduction.usable.min(defined.slots),
+            None => defined.slots,
+        };
         Concurrency { slots, ..*defined }
     }
 
-    /// If throttling has reduced this counter's slots, returns the reduced number and the latest time at which it expires.
-    pub(crate) fn lowered(&self, scope_value: &Label, now: ClusterTime) -> Option<(u32, ClusterTime)> {
-        match self.restricted.get(scope_value, now) {
-            Some(counter) => Some((counter.reduced.slots.max(1), counter.until)),
-            // Log version 5 stores its reductions in another table.
-            None => self.legacy_reduced_slots.lowered(scope_value, now),
+    /// The reduction of this counter's slots, if throttling has caused one.
+    pub(crate) fn slot_reduction(&self, scope_value: &Label, now: ClusterTime) -> Option<SlotReduction> {
+        if let Some(counter) = self.restricted_slots.get(scope_value, now) {
+            return Some(SlotReduction { usable: counter.reduced.slots.max(1), until: counter.until });
         }
+        // Log version 5 stores its reductions in another table.
+        let (usable, until) = self.legacy_reduced_slots.lowered(scope_value, now)?;
+        Some(SlotReduction { usable, until })
     }
 
     /// Whether the counters and the budgets' shares match the definition of the limit.
@@ -91,9 +106,9 @@ impl LimitState {
 impl ResourceState {
     /// The effective capacity, amount or number of slots of one counter.
     pub(crate) fn amount(&self, limit_index: usize, scope_value: &Label, now: ClusterTime) -> u64 {
-        match &self.definition.limits[limit_index].kind {
+        match &self.effective.limits[limit_index].kind {
             LimitKind::Concurrency(defined) => {
-                self.limits[limit_index].in_use(defined, scope_value, now).slots.into()
+                self.limits[limit_index].usable_concurrency(defined, scope_value, now).slots.into()
             }
             rate => rate.amount(),
         }
@@ -101,21 +116,21 @@ impl ResourceState {
 
     /// The parameters that the limit's counters need for each operation.
     pub(crate) fn counter_params(&self, limit_index: usize) -> CounterParams<'_> {
-        counter_params_of(&self.definition, &self.definition.limits[limit_index])
+        counter_params_of(&self.effective, &self.effective.limits[limit_index])
     }
 
     /// Whether each limit's counters match its definition. A corrupt snapshot could violate this.
     pub(crate) fn is_consistent(&self) -> bool {
-        let limits = &self.definition.limits;
+        let limits = &self.effective.limits;
         if limits.len() != self.limits.len() {
             return false;
         }
-        if let Some(defined) = &self.as_defined
-            && !has_same_limits(defined, &self.definition)
+        if let Some(defined) = &self.written_if_tightened
+            && !has_same_limits(defined, &self.effective)
         {
             return false;
         }
-        limits.iter().zip(&self.limits).all(|(limit, state)| state.is_consistent(&self.definition, limit))
+        limits.iter().zip(&self.limits).all(|(limit, state)| state.is_consistent(&self.effective, limit))
     }
 
     /// The position of the limit with that id; `None` if a change has removed it.
@@ -171,22 +186,22 @@ impl ResourceState {
             uncounted_calls: 0,
             legacy_reduced_slots: LazyDefault::default(),
             by_others: LazyDefault::default(),
-            restricted: LazyDefault::default(),
+            restricted_slots: LazyDefault::default(),
         }
     }
 
     pub(in crate::state) fn next_id(&mut self) -> u64 {
-        self.ids_given += 1;
-        self.ids_given
+        self.last_assigned_id += 1;
+        self.last_assigned_id
     }
 }
 
 /// Whether both definitions describe the same resource, with limits of the same names, kinds and scopes.
-fn has_same_limits(defined: &Resource, in_force: &Resource) -> bool {
-    if defined.name != in_force.name || defined.limits.len() != in_force.limits.len() {
+fn has_same_limits(defined: &Resource, effective: &Resource) -> bool {
+    if defined.name != effective.name || defined.limits.len() != effective.limits.len() {
         return false;
     }
-    let mut pairs = defined.limits.iter().zip(&in_force.limits);
+    let mut pairs = defined.limits.iter().zip(&effective.limits);
     pairs.all(|(a, b)| a.name == b.name && a.kind.field() == b.kind.field() && a.scope == b.scope)
 }
 
@@ -232,7 +247,7 @@ mod tests {
             uncounted_calls: 0,
             legacy_reduced_slots: LazyDefault::default(),
             by_others: LazyDefault::default(),
-            restricted: LazyDefault::default(),
+            restricted_slots: LazyDefault::default(),
         };
         assert_eq!(limit, expected);
 

@@ -15,14 +15,14 @@ impl ResourceState {
     /// Checks a batch of the resource's counters, including those of budgets and consumers, and drops the idle ones. Returns the
     /// number checked.
     pub(crate) fn sweep(&mut self, now: Stamp) -> usize {
-        let ResourceState { definition, limits, .. } = self;
+        let ResourceState { effective: definition, limits, .. } = self;
         let limits = definition.limits.iter().zip(limits);
         limits.map(|(limit, state)| state.sweep(limit.scope, counter_params_of(definition, limit), now)).sum()
     }
 
     /// Whether the resource has any per-key, per-consumer or per-subject counters. Only these counters are dropped when idle.
-    pub(crate) fn has_scoped(&self) -> bool {
-        let mut limits = self.definition.limits.iter().zip(&self.limits);
+    pub(crate) fn has_scoped_counters(&self) -> bool {
+        let mut limits = self.effective.limits.iter().zip(&self.limits);
         limits.any(|(limit, state)| match limit.scope {
             Scope::Resource => state.by_consumer.len() > 0,
             _ => state.counter_count() > 0,

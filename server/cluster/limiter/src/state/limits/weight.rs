@@ -38,7 +38,7 @@ fn counter_bytes(kind: &LimitKind) -> u64 {
 impl ResourceState {
     /// The memory that the resource's counters use, including those of budgets.
     pub(crate) fn counter_memory(&self) -> CounterMemory {
-        let limits = self.definition.limits.iter().zip(&self.limits);
+        let limits = self.effective.limits.iter().zip(&self.limits);
         let bytes =
             limits.map(|(limit, state)| counter_bytes(&limit.kind) * state.counter_count() as u64).sum();
         CounterMemory { bytes, team: self.memory_charged_to }
@@ -59,7 +59,7 @@ impl ResourceState {
         if !counters.contains(scope_value) || share_lacks_counter {
             return true;
         }
-        let tracks_consumers = !self.definition.budgets.is_empty();
+        let tracks_consumers = !self.effective.budgets.is_empty();
         tracks_consumers && by_consumer.get(&(scope_value.clone(), consumer.clone())).is_none()
     }
 }

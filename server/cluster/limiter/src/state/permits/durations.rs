@@ -88,7 +88,7 @@ impl Durations {
     }
 
     /// Records a call that the vendor has served.
-    pub(crate) fn served(&mut self, action: &Label, took: Nanos) {
+    pub(crate) fn record_success(&mut self, action: &Label, took: Nanos) {
         let call_number = self.all.calls;
         self.all.add(took, call_number);
         if !action.is_empty() {
@@ -98,7 +98,7 @@ impl Durations {
 
     /// Whether the number of served calls has just become large enough for a useful estimate. The caller then shortens the
     /// cautious holds that were set earlier.
-    pub(crate) fn has_first_guess(&self) -> bool {
+    pub(crate) fn has_just_enough_samples(&self) -> bool {
         self.all.calls == MARGIN_CALLS
     }
 
@@ -131,7 +131,7 @@ impl Durations {
 
     /// Records a call that got no response, and returns when it has probably ended. `None` means that its slots stay taken until
     /// `lease_end`. `slots` is the size of the smallest concurrency limit that applies to the call.
-    pub(crate) fn unanswered(
+    pub(crate) fn record_unanswered(
         &mut self,
         action: &Label,
         granted_at: ClusterTime,
@@ -197,7 +197,7 @@ impl Durations {
 
     /// Records a refusal, and lengthens later holds if it falls within the trial. A refusal before the trial begins cannot be
     /// caused by a short hold, so it only cancels the trial.
-    pub(crate) fn refused(&mut self, now: ClusterTime) {
+    pub(crate) fn record_refusal(&mut self, now: ClusterTime) {
         let Some(trial) = self.trial.take_if(|trial| now < trial.ends) else { return };
         if trial.begins <= now {
             // A few calls in a hundred outlast their hold by design, so the first refusal stretches it only a little.

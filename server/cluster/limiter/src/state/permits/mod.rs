@@ -63,12 +63,12 @@ impl Permits {
         self.leased.len() + self.settleable.len()
     }
 
-    pub(crate) fn leased(&self) -> usize {
+    pub(crate) fn leased_count(&self) -> usize {
         self.leased.len()
     }
 
     /// The number of leased permits that belong to the team.
-    pub(crate) fn leased_by(&self, team: TokenId) -> u64 {
+    pub(crate) fn leased_count_of(&self, team: TokenId) -> u64 {
         self.leased_by_team.weight(team)
     }
 
@@ -211,7 +211,7 @@ impl Permits {
     }
 
     /// The permits that [`evict_excess_permits`](Self::evict_excess_permits) will evict after `grants` more permits are stored.
-    pub(crate) fn surplus_after(&self, grants: usize) -> impl Iterator<Item = &Permit> {
+    pub(crate) fn evicted_after(&self, grants: usize) -> impl Iterator<Item = &Permit> {
         let surplus = (self.settleable.len() + grants).saturating_sub(MAX_SETTLEABLE_IN_ALL);
         self.settleable.iter().take(surplus).map(|(_, permit)| &**permit)
     }

@@ -76,7 +76,7 @@ impl RequestIds {
     }
 
     /// Prefetches the hash buckets of these ids, and of the ids that inserting them will evict.
-    pub(crate) fn fetch<'a>(&self, ids: impl Iterator<Item = &'a RequestId>) {
+    pub(crate) fn prefetch<'a>(&self, ids: impl Iterator<Item = &'a RequestId>) {
         let count = self.by_hash.prefetch(ids.map(hash));
         if self.by_permit.len() >= MAX_REQUEST_IDS {
             self.by_hash.prefetch(self.by_permit.iter().take(count).map(|(_, entry)| entry.hash));

@@ -21,8 +21,8 @@ impl ResourceState {
         predecessors: &[Option<usize>],
         now: Stamp,
     ) {
-        let old = std::mem::replace(&mut self.definition, Shared::new(definition));
-        let new = self.definition.clone();
+        let old = std::mem::replace(&mut self.effective, Shared::new(definition));
+        let new = self.effective.clone();
         let old_states = std::mem::take(&mut self.limits);
         self.limits = new
             .limits
@@ -92,7 +92,7 @@ impl ResourceState {
             } else {
                 LazyDefault::default()
             },
-            restricted: state.restricted.clone(),
+            restricted_slots: state.restricted_slots.clone(),
         }
     }
 }

@@ -24,8 +24,8 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        let new = self.definition.clone();
-        let dropped_earlier = mem::take(&mut self.dropped);
+        let new = self.effective.clone();
+        let dropped_earlier = mem::take(&mut self.dropped_limits);
         for (limit_index, (limit, predecessor)) in new.limits.iter().zip(predecessors).enumerate() {
             let of_predecessor = old_uses.iter().find(|(old_index, _)| Some(*old_index) == *predecessor);
             // Skip a limit that keeps its period, because its inherited counters already hold all the relevant use.
@@ -48,7 +48,7 @@ impl ResourceState {
         }
 
         let dropped = removed_or_shortened(old_uses, &new, predecessors);
-        self.remember_dropped(dropped.into_iter().chain(dropped_earlier), now);
+        self.remember_dropped_limits(dropped.into_iter().chain(dropped_earlier), now);
     }
 }
 

@@ -104,7 +104,7 @@ impl Resources {
 
     /// Adds a resource, or replaces and returns the one of that name.
     pub(crate) fn insert(&mut self, state: Shared<ResourceState>) -> Option<Shared<ResourceState>> {
-        let name = state.definition.name.clone();
+        let name = state.effective.name.clone();
         let hash = hash(&name);
         if self.len() >= self.buckets.len() * BUCKET_MEAN {
             self.add_bucket();
@@ -152,7 +152,7 @@ impl Resources {
     fn search(&self, hash: u64, name: &ResourceName) -> Option<Result<ResourcePosition, ResourcePosition>> {
         let bucket = bucket_of(hash, self.buckets.len())?;
         let compare = |(other, state): &(u64, Shared<ResourceState>)| {
-            other.cmp(&hash).then_with(|| state.definition.name.cmp(name))
+            other.cmp(&hash).then_with(|| state.effective.name.cmp(name))
         };
         let found = self.buckets[bucket].binary_search_by(compare);
         Some(found.map(|at| ResourcePosition { bucket, at }).map_err(|at| ResourcePosition { bucket, at }))
@@ -190,7 +190,7 @@ impl<C> Encode<C> for Resources {
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.map(self.len() as u64)?;
         for state in self.iter() {
-            state.definition.name.encode(e, ctx)?;
+            state.effective.name.encode(e, ctx)?;
             state.encode(e, ctx)?;
         }
         Ok(())
@@ -204,7 +204,7 @@ impl<'b, C> Decode<'b, C> for Resources {
         for _ in 0..d.map()?.ok_or_else(|| malformed("a map without its length"))? {
             let name = ResourceName::decode(d, ctx)?;
             let state = Shared::<ResourceState>::decode(d, ctx)?;
-            if state.definition.name != name {
+            if state.effective.name != name {
                 return Err(malformed("a resource under the name of another"));
             }
             resources.insert(state);
@@ -268,14 +268,14 @@ mod tests {
             }
             for (resources, model) in [(resources, model), copy] {
                 prop_assert_eq!(resources.len(), model.len());
-                let all = resources.iter().map(|state| (&state.definition.name, &state.generation));
+                let all = resources.iter().map(|state| (&state.effective.name, &state.generation));
                 prop_assert!(all.eq(model.iter()));
                 let cursor = name(2);
                 let after = (Bound::Excluded(name(2)), Bound::Unbounded);
                 prop_assert!(resources.names_after(Some(&cursor)).eq(model.range(after).map(|(name, _)| name)));
                 // Prefetching has no result. It only must not panic, even for a name that may be missing.
-                resources.fetch(model.keys().take(READ_AHEAD).chain([&cursor]));
-                let states = resources.iter().map(|state| (state.definition.name.clone(), state));
+                resources.prefetch(model.keys().take(READ_AHEAD).chain([&cursor]));
+                let states = resources.iter().map(|state| (state.effective.name.clone(), state));
                 let bytes = minicbor::to_vec(&resources).unwrap();
                 prop_assert_eq!(&bytes, &minicbor::to_vec(states.collect::<BTreeMap<_, _>>()).unwrap());
                 prop_assert_eq!(minicbor::decode::<Resources>(&bytes).unwrap(), resources.clone());

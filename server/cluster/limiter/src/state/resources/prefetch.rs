@@ -28,7 +28,7 @@ type PrefetchStep = fn(&ResourceState);
 
 impl Resources {
     /// Prefetches the state that acquire requests read for these resources.
-    pub(crate) fn fetch<'a>(&self, names: impl Iterator<Item = &'a ResourceName>) {
+    pub(crate) fn prefetch<'a>(&self, names: impl Iterator<Item = &'a ResourceName>) {
         self.run_steps(
             names,
             [read_state, read_definition_and_counters, read_name_and_limits, read_settleable],
@@ -66,7 +66,7 @@ impl Resources {
 /// Loads the fields of the state itself. `black_box` keeps the compiler from removing the unused reads.
 fn read_state(state: &ResourceState) {
     black_box((state.generation, state.ignore_reports_until, state.leased.len(), state.settleable.len()));
-    black_box((state.as_defined.is_some(), state.memory_charged_to));
+    black_box((state.written_if_tightened.is_some(), state.memory_charged_to));
     for limit in &state.limits {
         black_box((limit.id, limit.shares.len()));
     }
@@ -74,7 +74,7 @@ fn read_state(state: &ResourceState) {
 
 /// Loads the data that the state points to: the definition, the vendor's health and the counters.
 fn read_definition_and_counters(state: &ResourceState) {
-    let definition = &state.definition;
+    let definition = &state.effective;
     black_box((definition.settle_within, definition.keys.len(), definition.operation_costs.len()));
     black_box((definition.budgets.len(), definition.known_operations.others));
     let whole_resource = Label::default();
@@ -89,14 +89,14 @@ fn read_definition_and_counters(state: &ResourceState) {
 /// Loads the data that the definition points to: the resource's name, and the limits with their names.
 fn read_name_and_limits(state: &ResourceState) {
     read_name(state);
-    for limit in &state.definition.limits {
+    for limit in &state.effective.limits {
         black_box((limit.shadow, limit.kind.amount(), limit.operations.len()));
         read_text(limit.name.as_str());
     }
 }
 
 fn read_name(state: &ResourceState) {
-    read_text(state.definition.name.as_str());
+    read_text(state.effective.name.as_str());
 }
 
 /// Loads the table of the permits whose cost a release can still correct.

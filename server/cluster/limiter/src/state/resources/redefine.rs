@@ -4,9 +4,8 @@
 //! consumed amount) of its *predecessor*, the matching limit in the old definition. `update` is the entry point. `redefine`
 //! finds the predecessors, and `redefine_from` replaces the definition. `carry_over.rs` converts the counters.
 //!
-//! `self.written_definition()` is the definition as its owner wrote it. `self.definition` is the definition in force, whose limits may be
-//! lowered to the sizes that the vendor reports. `version` is the log version: old Raft log entries must replay with the old
-//! behaviour.
+//! A limit that was *tightened* to the amount that the vendor reports stays tightened, unless the edit changes that limit.
+//! `version` is the log version: old Raft log entries must replay with the old behaviour.
 
 use crate::{
     model::{LogVersion, Nanos, Resource, Stamp},
@@ -86,7 +85,7 @@ impl ResourceState {
         for (index, (limit, &old_index)) in definition.limits.iter().zip(predecessors).enumerate() {
             if let Some(old_index) = old_index
                 && limit.kind.opens_with_first_request()
-                && !self.definition.limits[old_index].kind.opens_with_first_request()
+                && !self.effective.limits[old_index].kind.opens_with_first_request()
                 && let Some(past) = self.past_use(old_index)
             {
                 uses.push((index, past));
@@ -105,25 +104,25 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        let old = self.as_defined.as_ref().unwrap_or(&self.definition).clone();
+        let old = self.written_if_tightened.as_ref().unwrap_or(&self.effective).clone();
 
-        let in_force = self.with_lowered_amounts(&old, &definition, predecessors);
-        let is_lowered = in_force != definition;
-        self.as_defined = is_lowered.then(|| Shared::new(definition));
+        let effective = self.with_tightened_amounts(&old, &definition, predecessors);
+        let is_tightened = effective != definition;
+        self.written_if_tightened = is_tightened.then(|| Shared::new(definition));
 
         // Carry the counters over.
-        let old_tolerance = self.definition.dispatch_tolerance;
-        self.install_definition(in_force, predecessors, now);
+        let old_tolerance = self.effective.dispatch_tolerance;
+        self.install_definition(effective, predecessors, now);
         // Allow for permits that were granted under a longer tolerance. `seeded_bug!` is false unless a test enables this
         // deliberate bug, which skips this step as log version 1 does.
         if version >= LogVersion::OLD_TOLERANCE_COUNTS
             && !crate::seeded_bug!("lower-tolerance-counts-for-all")
         {
-            self.count_longer(old_tolerance.saturating_sub(self.definition.dispatch_tolerance));
+            self.count_longer(old_tolerance.saturating_sub(self.effective.dispatch_tolerance));
         }
         self.generation = generation;
 
-        let new = self.as_defined.as_ref().unwrap_or(&self.definition).clone();
+        let new = self.written_if_tightened.as_ref().unwrap_or(&self.effective).clone();
         self.drop_obsolete_feedback(&old, &new, predecessors, now);
         self.drop_state_of_removed_keys(&old, &new, permits, now);
     }
@@ -141,21 +140,21 @@ impl ResourceState {
     }
 
     /// A copy of `new` in which each unchanged limit stays lowered to the amount that the vendor has reported.
-    fn with_lowered_amounts(
+    fn with_tightened_amounts(
         &self,
         old: &Resource,
         new: &Resource,
         predecessors: &[Option<usize>],
     ) -> Resource {
-        let mut in_force = new.clone();
-        for (limit, old_index) in in_force.limits.iter_mut().zip(predecessors) {
+        let mut effective = new.clone();
+        for (limit, old_index) in effective.limits.iter_mut().zip(predecessors) {
             if let Some(old_index) = *old_index
                 && old.limits[old_index].kind == limit.kind
             {
-                limit.kind = self.definition.limits[old_index].kind.clone();
+                limit.kind = self.effective.limits[old_index].kind.clone();
             }
         }
-        in_force
+        effective
     }
 
     /// Drops the state that was learned from the vendor's responses and does not apply to the definition `new`.
@@ -174,14 +173,14 @@ impl ResourceState {
             }
         }
         self.conditions.redefine(old, new);
-        if let Some(refused) = self.refused.get_mut() {
+        if let Some(refused) = self.legacy_refused.get_mut() {
             refused.keep_keys(&new.keys);
         }
         if let Some(restrictions) = self.restrictions.get_mut() {
             restrictions.redefine(&new.keys, now.cluster);
         }
         for limit in &mut self.limits {
-            limit.restricted = LazyDefault::default();
+            limit.restricted_slots = LazyDefault::default();
         }
     }
 
@@ -191,8 +190,8 @@ impl ResourceState {
         if lowered_by.is_zero() {
             return;
         }
-        for (limit, state) in self.definition.limits.iter().zip(&mut self.limits) {
-            let params = counter_params_of(&self.definition, limit);
+        for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
+            let params = counter_params_of(&self.effective, limit);
             if let Counters::Rate(counters) = &mut state.counters {
                 *counters = counters.map_each(|_, counter| {
                     let mut counter = counter.clone();

@@ -26,9 +26,10 @@ pub(crate) const MAX_SETTLEABLE: usize = 100_000;
 /// One resource: its definition, counters, permits and vendor health.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ResourceState {
-    /// The definition in force. Its limits may be lowered to the sizes that the vendor reports; `written_definition()` returns the original.
+    /// The definition by which permits are granted. It equals `written_definition()`, except for limits that are *tightened*:
+    /// lowered to the amounts that the vendor reports.
     #[n(0)]
-    pub definition: Shared<Resource>,
+    pub effective: Shared<Resource>,
     /// The revision number of the definition.
     #[n(1)]
     pub generation: u64,
@@ -43,7 +44,7 @@ pub(crate) struct ResourceState {
     pub settleable: CowMap<PermitId, ClusterTime>,
     /// The last id that was assigned to a limit or to a budget's share. Ids are never reused, even after a redefinition.
     #[n(5)]
-    pub(in crate::state) ids_given: u64,
+    pub(in crate::state) last_assigned_id: u64,
     /// Pauses and key states that operators and the vendor have set. They are stored outside the definition so that they survive
     /// a redefinition.
     #[cbor(n(6), default)]
@@ -54,10 +55,9 @@ pub(crate) struct ResourceState {
     /// The health of the vendor: circuit breakers and reduced rates.
     #[cbor(n(11), default)]
     pub conditions: Conditions,
-    /// The definition as its owner wrote it. Set only while `definition` has limits that were lowered to the amounts that the
-    /// vendor reports.
+    /// The definition as its owner wrote it. `None` while it equals `effective`.
     #[n(12)]
-    pub as_defined: Option<Shared<Resource>>,
+    pub written_if_tightened: Option<Shared<Resource>>,
     /// The id of the last permit that was granted before an operator last defined or resumed the resource. For permits up to this
     /// id, the limiter ignores the limit sizes and remaining quotas in vendor responses, so that old responses cannot undo the
     /// operator's change.
@@ -75,7 +75,7 @@ pub(crate) struct ResourceState {
     pub created_by: Option<TokenId>,
     /// The paused or slowed groups of calls before log version 6, kept for replaying old entries. See `restrictions`.
     #[cbor(n(17), default, skip_if = "RefusedScopes::is_default")]
-    pub refused: LazyDefault<RefusedScopes>,
+    pub legacy_refused: LazyDefault<RefusedScopes>,
     /// When a client last returned a permit that had become too old to use.
     #[n(18)]
     pub late_at: Option<ClusterTime>,
@@ -88,7 +88,7 @@ pub(crate) struct ResourceState {
     pub instance: Option<Instance>,
     /// Removed or shortened rate limits whose use has not expired. If a later edit restores such a limit, the use counts again.
     #[cbor(n(20), default, skip_if = "Vec::is_empty")]
-    pub(in crate::state) dropped: Vec<PastUse>,
+    pub(in crate::state) dropped_limits: Vec<PastUse>,
     /// How long the calls with slots take.
     #[cbor(n(21), default, skip_if = "Durations::is_empty")]
     pub durations: LazyDefault<Durations>,
@@ -107,30 +107,30 @@ fn has_no_unanswered(unanswered: &CowMap<(CallId, PermitId), ()>) -> bool {
 impl ResourceState {
     pub(crate) fn new(definition: Resource, generation: u64, now: Stamp) -> ResourceState {
         let mut state = ResourceState {
-            definition: Shared::new(definition),
+            effective: Shared::new(definition),
             generation,
             limits: SmallVec::new(),
             leased: CowMap::default(),
             settleable: CowMap::default(),
-            ids_given: 0,
+            last_assigned_id: 0,
             availability: LazyDefault::default(),
             coalesced: LazyDefault::default(),
             conditions: Conditions::default(),
-            as_defined: None,
+            written_if_tightened: None,
             ignore_reports_until: 0,
             released: LazyDefault::default(),
             memory_charged_to: None,
             created_by: None,
-            refused: LazyDefault::default(),
+            legacy_refused: LazyDefault::default(),
             late_at: None,
             late_calls: 0,
             instance: None,
-            dropped: Vec::new(),
+            dropped_limits: Vec::new(),
             durations: LazyDefault::default(),
             restrictions: LazyDefault::default(),
             unanswered: CowMap::default(),
         };
-        let definition = state.definition.clone();
+        let definition = state.effective.clone();
         state.limits =
             definition.limits.iter().map(|limit| state.fresh_limit(&definition, limit, now)).collect();
         state
@@ -138,31 +138,36 @@ impl ResourceState {
 
     /// The definition as its owner wrote it.
     pub(crate) fn written_definition(&self) -> &Resource {
-        self.as_defined.as_ref().unwrap_or(&self.definition)
+        self.written_if_tightened.as_ref().unwrap_or(&self.effective)
+    }
+
+    /// Whether any limit is tightened, that is, enforced with a lower amount than its owner defined.
+    pub(in crate::state) fn has_tightened_limits(&self) -> bool {
+        self.written_if_tightened.is_some()
     }
 
     /// A copy without permits: the definition, the counters, pauses and key states, coalesced calls and the vendor's health.
     pub(crate) fn without_permits(&self) -> ResourceState {
         ResourceState {
-            definition: self.definition.clone(),
+            effective: self.effective.clone(),
             generation: self.generation,
             limits: self.limits.clone(),
             leased: CowMap::default(),
             settleable: CowMap::default(),
-            ids_given: self.ids_given,
+            last_assigned_id: self.last_assigned_id,
             availability: self.availability.clone(),
             coalesced: self.coalesced.clone(),
             conditions: self.conditions.clone(),
-            as_defined: self.as_defined.clone(),
+            written_if_tightened: self.written_if_tightened.clone(),
             ignore_reports_until: self.ignore_reports_until,
             released: LazyDefault::default(),
             memory_charged_to: None,
             created_by: None,
-            refused: self.refused.clone(),
+            legacy_refused: self.legacy_refused.clone(),
             late_at: self.late_at,
             late_calls: self.late_calls,
             instance: self.instance.clone(),
-            dropped: self.dropped.clone(),
+            dropped_limits: self.dropped_limits.clone(),
             durations: self.durations.clone(),
             restrictions: self.restrictions.clone(),
             unanswered: CowMap::default(),
@@ -185,26 +190,26 @@ impl ResourceState {
         now: Stamp,
     ) -> Vec<CircuitChange> {
         let is_affected = |other: &Label| all_keys || other == key;
-        let closed = self.conditions.forget(&self.definition.name, is_affected, last_granted, now.cluster);
+        let closed = self.conditions.forget(&self.effective.name, is_affected, last_granted, now.cluster);
         // Clear the paused or slowed groups of calls, in each table that exists under this log version.
         if version >= LogVersion::REFUSALS_HAVE_A_SCOPE {
-            self.refused.forget(key, is_affected, last_granted);
+            self.legacy_refused.forget(key, is_affected, last_granted);
         }
         if version >= LogVersion::CONTROLLER_RESTRICTS {
             self.restrictions.resume(is_affected);
-            for restricted in self.limits.iter_mut().filter_map(|limit| limit.restricted.get_mut()) {
+            for restricted in self.limits.iter_mut().filter_map(|limit| limit.restricted_slots.get_mut()) {
                 restricted.retain(|counter| !is_affected(&counter.calls.key));
             }
         }
-        // Discard what the vendor has reported about the limits. `restore_defined_limits` also restores their defined sizes.
+        // Discard what the vendor has reported about the limits. `restore_written_limits` also restores their defined sizes.
         if key.is_empty() {
-            self.restore_defined_limits(last_granted, now);
+            self.restore_written_limits(last_granted, now);
         } else {
             self.forget_reported(key, last_granted, now.cluster);
         }
         self.availability.resume(key);
         if all_keys {
-            self.availability.end_waits_of_keys();
+            self.availability.end_vendor_pauses_of_keys();
         }
         closed
     }
@@ -214,7 +219,7 @@ impl ResourceState {
     /// without keys.
     pub(crate) fn gate(&self, key: &Label, now: ClusterTime) -> Gate {
         let by_state_and_pauses = self.availability.gate(key, now);
-        match self.conditions.obstruction(&self.definition, key, now) {
+        match self.conditions.obstruction(&self.effective, key, now) {
             Some(Obstruction { reason, opens_in }) => {
                 by_state_and_pauses.and(Gate::Shut { reason, opens_in: Some(opens_in) })
             }
@@ -236,8 +241,16 @@ pub(in crate::state) mod tests {
     #[test]
     fn an_old_encoding_of_a_resource_without_pauses_is_decoded() {
         let state = unlimited(ResourceName::new("acme").unwrap());
-        let ResourceState { definition, generation, limits, leased, settleable, ids_given, .. } = &state;
-        let old_fields = (definition, generation, limits.as_slice(), leased, settleable, ids_given);
+        let ResourceState {
+            effective: definition,
+            generation,
+            limits,
+            leased,
+            settleable,
+            last_assigned_id,
+            ..
+        } = &state;
+        let old_fields = (definition, generation, limits.as_slice(), leased, settleable, last_assigned_id);
         let bytes = minicbor::to_vec(old_fields).unwrap();
         assert_eq!(minicbor::decode::<ResourceState>(&bytes).unwrap(), state);
     }
@@ -246,8 +259,17 @@ pub(in crate::state) mod tests {
     fn an_old_encoding_of_a_resource_without_feedback_is_decoded() {
         let mut state = unlimited(ResourceName::new("acme").unwrap());
         state.coalesced.begin(CoalesceKey::new("k").unwrap(), PermitId(1), ClusterTime(5));
-        let ResourceState { definition, generation, limits, leased, settleable, ids_given, .. } = &state;
-        let first_six_fields = (definition, generation, limits.as_slice(), leased, settleable, ids_given);
+        let ResourceState {
+            effective: definition,
+            generation,
+            limits,
+            leased,
+            settleable,
+            last_assigned_id,
+            ..
+        } = &state;
+        let first_six_fields =
+            (definition, generation, limits.as_slice(), leased, settleable, last_assigned_id);
         // The field numbers 7 to 9 are unused.
         let next_five_fields = (&state.availability, (), (), (), &state.coalesced);
         let mut bytes = minicbor::to_vec(first_six_fields).unwrap();

@@ -92,7 +92,7 @@ impl Staging {
 
     /// Estimates the cluster time that the old cluster would have reached when the restore began. It adds the elapsed wall-clock
     /// time to the cluster time in the backup.
-    pub(crate) fn present(&self, head: &Head) -> ClusterTime {
+    pub(crate) fn old_cluster_time(&self, head: &Head) -> ClusterTime {
         head.now.cluster + Nanos(self.began.wall.0.abs_diff(head.now.wall.0))
     }
 
@@ -114,7 +114,7 @@ impl Staging {
             return Err(Unusable::damaged("the counters of a resource are not those of its limits"));
         }
         // The restored counters hold times of the old cluster, so `now` must not lie behind either cluster's clock.
-        let old_cluster_now = self.present(head);
+        let old_cluster_now = self.old_cluster_time(head);
         let now = Stamp { cluster: old_cluster_now.max(self.began.cluster), wall: self.began.wall };
         if version >= LogVersion::CONTROLLER_RESTRICTS {
             // Drop the throttling state that only log versions before 6 use, in case the backup has any.

@@ -27,7 +27,7 @@ pub(crate) struct UnknownUse {
 impl ResourceState {
     /// Empties all concurrency limits, so that no permit holds a slot.
     pub(crate) fn free_slots(&mut self) {
-        for (limit, state) in self.definition.limits.iter().zip(&mut self.limits) {
+        for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
             // A *share* is a budget's part of the limit, and has counters of its own.
             let of_shares = state.shares.iter_mut().map(|share| &mut share.used);
             for counters in of_shares.chain([&mut state.counters]) {
@@ -70,7 +70,7 @@ impl ResourceState {
 
     /// The positions of all limits except shadow limits, which only count and never deny.
     fn enforced(&self) -> impl Iterator<Item = usize> {
-        (0..self.limits.len()).filter(|limit_index| !self.definition.limits[*limit_index].shadow)
+        (0..self.limits.len()).filter(|limit_index| !self.effective.limits[*limit_index].shadow)
     }
 
     /// How long a past call keeps counting against the limit at `limit_index`.
@@ -86,7 +86,7 @@ impl ResourceState {
     /// Returns a copy of the counters of the limit at `limit_index`, debited with the most that may have been granted during the
     /// last `gap`. Returns `None` if that amount has no bound, could exhaust the limit, or cannot be assigned to counters.
     fn with_debit(&self, limit_index: usize, gap: Nanos, now: Stamp) -> Option<Scoped<RateCounter>> {
-        let limit = &self.definition.limits[limit_index];
+        let limit = &self.effective.limits[limit_index];
         let params = self.counter_params(limit_index);
         let Counters::Rate(counters) = &self.limits[limit_index].counters else { return None };
         // Ignore the part of the gap whose calls no longer count, such as the time before a daily quota's reset.
@@ -100,7 +100,7 @@ impl ResourceState {
         // only counter of a limit that is not split by keys.
         let whole_resource = [Label::default()];
         let scope_values = match limit.scope {
-            Scope::Key if !self.definition.keys.is_empty() => &self.definition.keys[..],
+            Scope::Key if !self.effective.keys.is_empty() => &self.effective.keys[..],
             Scope::Resource | Scope::Key => &whole_resource[..],
             // Consumers and subjects that first appeared after the backup are unknown, so they cannot be debited.
             Scope::Consumer | Scope::Subject => return None,

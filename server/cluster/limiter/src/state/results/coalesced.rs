@@ -154,7 +154,7 @@ impl Coalesced {
     }
 
     /// If the cache is over its bounds, returns the coalesce key to evict: that of the result that expires first.
-    pub(crate) fn surplus(&self) -> Option<CoalesceKey> {
+    pub(crate) fn next_to_evict(&self) -> Option<CoalesceKey> {
         if self.results.len() <= MAX_RESULTS && self.bytes <= MAX_BYTES {
             return None;
         }

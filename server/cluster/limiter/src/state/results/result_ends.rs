@@ -53,7 +53,7 @@ impl ResultEnds {
     }
 
     /// The resource and coalesce key of an expired cached result, if there is one.
-    pub(crate) fn ended(&self, now: ClusterTime) -> Option<(ResourceName, CoalesceKey)> {
+    pub(crate) fn next_expired(&self, now: ClusterTime) -> Option<(ResourceName, CoalesceKey)> {
         self.by_expiry
             .first()
             .filter(|((until, ..), _)| *until <= now)
@@ -61,7 +61,7 @@ impl ResultEnds {
     }
 
     /// If the cache is over its bounds, returns the result to evict: the one that expires first.
-    pub(crate) fn surplus(&self) -> Option<(ResourceName, CoalesceKey)> {
+    pub(crate) fn next_to_evict(&self) -> Option<(ResourceName, CoalesceKey)> {
         if self.by_expiry.len() <= MAX_RESULTS && self.bytes <= MAX_RESULT_BYTES {
             return None;
         }
@@ -69,7 +69,11 @@ impl ResultEnds {
     }
 
     /// If the team's cached results take more bytes than its `quota`, returns the one that expires first.
-    pub(crate) fn surplus_of(&self, team: TokenId, quota: u64) -> Option<(ResourceName, CoalesceKey)> {
+    pub(crate) fn next_to_evict_of_team(
+        &self,
+        team: TokenId,
+        quota: u64,
+    ) -> Option<(ResourceName, CoalesceKey)> {
         self.by_team.next_to_evict(team, quota).map(resource_and_key)
     }
 }

@@ -23,7 +23,7 @@ impl ResourceState {
         }
 
         // Include the limits that an edit has removed, because a later edit may restore them with their use.
-        for lasts_for in self.dropped.iter().filter_map(|past| past.lasts_for(now)) {
+        for lasts_for in self.dropped_limits.iter().filter_map(|past| past.lasts_for(now)) {
             longest = longest.max(lasts_for);
         }
         longest
@@ -48,19 +48,20 @@ impl ResourceState {
         self.availability.in_force(now) == template.availability.of_instance().in_force(now)
     }
 
-    /// Whether all effects of the vendor's earlier responses have ended: blocks, lowered limits, open circuits and reduced rates.
+    /// Whether all effects of the vendor's earlier responses have ended: blocks, tightened limits, open circuits and reduced
+    /// rates.
     fn has_forgotten_feedback(&self, now: ClusterTime) -> bool {
         self.limits.iter().all(|limit| has_recovered(limit, now))
-            && !self.has_lowered_limits()
-            && self.conditions.are_forgotten(&self.definition, now)
-            && self.refused.are_forgotten(self.definition.feedback.pace_recovery, now)
+            && !self.has_tightened_limits()
+            && self.conditions.are_forgotten(&self.effective, now)
+            && self.legacy_refused.are_forgotten(self.effective.feedback.pace_recovery, now)
             && self.restrictions.are_over(now)
     }
 }
 
 /// Whether the vendor's earlier responses no longer block the limit or reduce its slots.
 fn has_recovered(limit: &LimitState, now: ClusterTime) -> bool {
-    let has_all_slots = limit.restricted.in_force(now).next().is_none();
+    let has_all_slots = limit.restricted_slots.in_force(now).next().is_none();
     has_all_slots && limit.reported.is_forgotten(now) && limit.legacy_reduced_slots.are_forgotten(now)
 }
 

@@ -107,15 +107,15 @@ impl ResourceState {
 
     /// This template's definition, for the instance `name`.
     fn definition_of(&self, name: &ResourceName) -> Resource {
-        Resource { name: name.clone(), instances: None, ..Resource::clone(&self.definition) }
+        Resource { name: name.clone(), instances: None, ..Resource::clone(&self.effective) }
     }
 
     /// A new instance of this template. `followed` is the number of the latest change of any template.
     pub(crate) fn instantiate(&self, name: &ResourceName, followed: u64, now: ClusterTime) -> ResourceState {
         ResourceState {
-            definition: Shared::new(self.definition_of(name)),
+            effective: Shared::new(self.definition_of(name)),
             availability: LazyDefault::new(self.availability.of_instance()),
-            instance: Some(Instance::of(&self.definition, followed, now)),
+            instance: Some(Instance::of(&self.effective, followed, now)),
             ..self.without_permits()
         }
     }
@@ -138,16 +138,16 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        let definition = template.definition_of(&self.definition.name);
+        let definition = template.definition_of(&self.effective.name);
         // Replace the definition without refilling any limit.
         self.take_over(definition, template.generation, permits, version, now);
-        let is_new_to_template = self.template() != Some(&template.definition.name);
+        let is_new_to_template = self.template() != Some(&template.effective.name);
         if is_new_to_template {
             let mut availability = Availability::clone(&self.availability);
             availability.inherit(&template.availability);
             self.availability = LazyDefault::new(availability);
         }
-        self.instance = Some(Instance::of(&template.definition, followed, now.cluster));
+        self.instance = Some(Instance::of(&template.effective, followed, now.cluster));
     }
 
     /// Applies a template's change to this instance, if the change concerns it. Returns the circuits that close, or `None` if the

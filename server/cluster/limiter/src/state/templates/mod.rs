@@ -50,7 +50,7 @@ impl Templates {
 
     /// Adds a resource to the indexes, if it is a template or an instance.
     pub(crate) fn add(&mut self, state: &ResourceState) {
-        let name = &state.definition.name;
+        let name = &state.effective.name;
         self.template_count += usize::from(name.is_template());
         if let Some(instance) = &state.instance {
             self.instance_counts.insert(instance.template.clone(), self.instances_of(&instance.template) + 1);
@@ -60,7 +60,7 @@ impl Templates {
 
     /// Reverses [`add`](Self::add).
     pub(crate) fn remove(&mut self, state: &ResourceState) {
-        let name = &state.definition.name;
+        let name = &state.effective.name;
         self.template_count -= usize::from(name.is_template());
         if let Some(instance) = &state.instance {
             match self.instances_of(&instance.template) - 1 {
@@ -94,7 +94,7 @@ impl Templates {
         };
         let pending = &self.changes[first_pending..];
         // The iterator must not borrow `state`, so it needs a copy of the name. Skip the copy if no change is pending.
-        let name = (!pending.is_empty()).then(|| state.definition.name.clone());
+        let name = (!pending.is_empty()).then(|| state.effective.name.clone());
         let concerns = move |change: &&TemplateChange| {
             name.as_ref().is_some_and(|name| change.template.is_template_for(name))
         };
@@ -108,12 +108,14 @@ impl Templates {
         Some((template, self.reached.as_ref().unwrap_or(template)))
     }
 
-    /// Records that the oldest pending change was applied up to the resource `name`. `None` means it is complete, and dequeues
-    /// it.
-    pub(crate) fn advance(&mut self, name: Option<ResourceName>) {
-        if name.is_none() {
-            self.changes.remove(0);
-        }
-        self.reached = name;
+    /// Records that the oldest pending change was applied up to the resource `name`.
+    pub(crate) fn advance_to(&mut self, name: ResourceName) {
+        self.reached = Some(name);
+    }
+
+    /// Dequeues the oldest pending change, after it has reached all instances.
+    pub(crate) fn finish_oldest_change(&mut self) {
+        self.changes.remove(0);
+        self.reached = None;
     }
 }

@@ -38,8 +38,12 @@ impl PastUse {
 
 impl ResourceState {
     /// Stores the dropped limits that are still in use.
-    pub(in crate::state) fn remember_dropped(&mut self, dropped: impl Iterator<Item = PastUse>, now: Stamp) {
-        self.dropped =
+    pub(in crate::state) fn remember_dropped_limits(
+        &mut self,
+        dropped: impl Iterator<Item = PastUse>,
+        now: Stamp,
+    ) {
+        self.dropped_limits =
             dropped.filter(|past| past.lasts_for(now).is_some()).take(Resource::MAX_LIMITS).collect();
     }
 
@@ -53,8 +57,8 @@ impl ResourceState {
     /// The counted use of the limit at `limit_index`. `None` for a concurrency limit.
     pub(in crate::state) fn past_use(&self, limit_index: usize) -> Option<PastUse> {
         let Counters::Rate(counters) = &self.limits[limit_index].counters else { return None };
-        let limit = self.definition.limits[limit_index].clone();
-        let dispatch_tolerance = self.definition.dispatch_tolerance;
+        let limit = self.effective.limits[limit_index].clone();
+        let dispatch_tolerance = self.effective.dispatch_tolerance;
         Some(PastUse { limit, dispatch_tolerance, counters: counters.clone() })
     }
 
@@ -67,9 +71,9 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        let limit = &self.definition.limits[limit_index];
+        let limit = &self.effective.limits[limit_index];
         let Counters::Rate(counters) = &mut self.limits[limit_index].counters else { return };
-        let params = counter_params_of(&self.definition, limit);
+        let params = counter_params_of(&self.effective, limit);
         let past_amounts =
             past.counters.iter().map(|(value, counter)| (value, counter.used(past.counter_params(), now)));
         let whole_resource = [Label::default()];
@@ -78,7 +82,7 @@ impl ResourceState {
         } else {
             // The use cannot be assigned to the new counters, so each of them counts all of it.
             let total = past_amounts.map(|(_, used)| used).fold(0, u64::saturating_add);
-            let values = if limit.scope == Scope::Key { &self.definition.keys[..] } else { &whole_resource };
+            let values = if limit.scope == Scope::Key { &self.effective.keys[..] } else { &whole_resource };
             values.iter().map(|value| (value, total)).collect()
         };
 

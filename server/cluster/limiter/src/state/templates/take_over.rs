@@ -31,10 +31,10 @@ impl ResourceState {
         let old_uses = self.past_uses();
         let predecessors = self.predecessors_for_take_over(&definition, now);
         self.redefine_from(&predecessors, definition, generation, permits, version, now);
-        let dropped_earlier = mem::take(&mut self.dropped);
+        let dropped_earlier = mem::take(&mut self.dropped_limits);
         // `seeded_bug!` is false unless a test enables this deliberate bug, which forgets all use.
         if crate::seeded_bug!("override-refills") {
-            let new = self.definition.clone();
+            let new = self.effective.clone();
             self.limits = new.limits.iter().map(|limit| self.fresh_limit(&new, limit, now)).collect();
             return;
         }
@@ -46,7 +46,7 @@ impl ResourceState {
             .into_iter()
             .filter(|(old_index, _)| is_removed(*old_index, &predecessors))
             .map(|(_, past)| past);
-        self.remember_dropped(dropped_now.chain(dropped_earlier), now);
+        self.remember_dropped_limits(dropped_now.chain(dropped_earlier), now);
         self.restore_use_by_others(by_others, now);
     }
 
@@ -73,7 +73,7 @@ impl ResourceState {
         version: LogVersion,
         now: Stamp,
     ) {
-        let new = self.definition.clone();
+        let new = self.effective.clone();
         for (limit_index, (limit, &predecessor)) in new.limits.iter().zip(predecessors).enumerate() {
             let is_unchanged = old_uses
                 .iter()

@@ -2,8 +2,9 @@
 //!
 //! For example, the owner defines 100 calls a minute, but a response header says 60. The resource then has two sets of limits:
 //!
-//! * The *enforced* limits (60) are always in `self.definition`, from which the limiter grants permits.
-//! * The *owner's* limits (100) are saved in `self.as_defined` while they differ. `written_definition()` always returns them.
+//! * The *effective* limits (60) are always in `self.effective`, from which the limiter grants permits.
+//! * The *owner's* limits (100) are saved in `self.written_if_tightened` while they differ. `written_definition()` always returns
+//!   them.
 
 use crate::{
     model::{ClusterTime, Label, LimitKind, PermitId, Resource, Scope, Stamp, TightenedLimit},
@@ -11,35 +12,30 @@ use crate::{
 };
 
 impl ResourceState {
-    /// Whether any limit is tightened, that is, enforced with a lower amount than its owner defined.
-    pub(in crate::state) fn has_lowered_limits(&self) -> bool {
-        self.as_defined.is_some()
-    }
-
-    /// Replaces a limit's enforced parameters with `kind`, which must not allow more than the owner's limit. This
+    /// Replaces a limit's effective parameters with `kind`, which must not allow more than the owner's limit. This
     /// also raises a tightened limit again, if the vendor now reports a higher amount.
-    pub(crate) fn set_enforced_limit(&mut self, limit_index: usize, kind: LimitKind, now: Stamp) {
-        let mut enforced = Resource::clone(&self.definition);
-        enforced.limits[limit_index].kind = kind;
-        if self.as_defined.is_none() {
-            self.as_defined = Some(self.definition.clone());
+    pub(crate) fn set_effective_limit(&mut self, limit_index: usize, kind: LimitKind, now: Stamp) {
+        let mut effective = Resource::clone(&self.effective);
+        effective.limits[limit_index].kind = kind;
+        if self.written_if_tightened.is_none() {
+            self.written_if_tightened = Some(self.effective.clone());
         }
 
         // Match each limit with itself by name, so that all limits keep their counters.
-        let predecessors = enforced.positions_by_name(&enforced);
-        self.install_definition(enforced, &predecessors, now);
+        let predecessors = effective.positions_by_name(&effective);
+        self.install_definition(effective, &predecessors, now);
 
         // If all limits are back at the owner's amounts, the saved copy is not needed.
-        if self.as_defined.as_ref() == Some(&self.definition) {
-            self.as_defined = None;
+        if self.written_if_tightened.as_ref() == Some(&self.effective) {
+            self.written_if_tightened = None;
         }
     }
 
     /// Restores the owner's limits, and discards the vendor's reports. Later responses to permits up to `last_granted` cannot
     /// tighten the limits again.
-    pub(crate) fn restore_defined_limits(&mut self, last_granted: PermitId, now: Stamp) {
+    pub(crate) fn restore_written_limits(&mut self, last_granted: PermitId, now: Stamp) {
         self.ignore_reports_until = last_granted.0;
-        if let Some(defined) = self.as_defined.take() {
+        if let Some(defined) = self.written_if_tightened.take() {
             let predecessors = defined.positions_by_name(&defined);
             self.install_definition(Resource::clone(&defined), &predecessors, now);
         }
@@ -57,7 +53,7 @@ impl ResourceState {
     /// Discards what vendor responses have said about this key's limits, and ignores later responses to permits up to the id
     /// `last_granted`.
     pub(crate) fn forget_reported(&mut self, key: &Label, last_granted: PermitId, now: ClusterTime) {
-        let limits = self.definition.limits.iter().zip(&mut self.limits);
+        let limits = self.effective.limits.iter().zip(&mut self.limits);
         let by_key = limits.filter(|(limit, _)| limit.scope == Scope::Key);
         for (_, state) in by_key {
             if let Some(by_others) = state.by_others.get_mut() {
@@ -73,15 +69,16 @@ impl ResourceState {
     /// The limits that are tightened, or whose amount as reported by the vendor differs from the owner's amount.
     pub(in crate::state) fn tightened(&self, now: ClusterTime) -> Vec<TightenedLimit> {
         let mut tightened = Vec::new();
-        let enforced_limits = self.definition.limits.iter().zip(&self.limits);
-        for (owners_limit, (enforced, state)) in self.written_definition().limits.iter().zip(enforced_limits)
+        let effective_limits = self.effective.limits.iter().zip(&self.limits);
+        for (owners_limit, (effective, state)) in
+            self.written_definition().limits.iter().zip(effective_limits)
         {
             let defined = owners_limit.kind.amount_per_period();
             let reported = state.reported.amount(now);
-            let is_tightened = owners_limit.kind != enforced.kind;
+            let is_tightened = owners_limit.kind != effective.kind;
             let vendor_disagrees = reported.is_some_and(|reported| reported.amount != defined);
             if is_tightened || vendor_disagrees {
-                let amount = enforced.kind.amount_per_period();
+                let amount = effective.kind.amount_per_period();
                 tightened.push(TightenedLimit {
                     limit: owners_limit.name.clone(),
                     defined,

@@ -11,7 +11,7 @@
 //! An entry goes through these steps:
 //!
 //! 1. `debit` creates it, and schedules the first probe.
-//! 2. `granted` begins a round of permits, or adds a permit to the round. A grant at or after `probe_at` is a probe.
+//! 2. `record_grant` begins a round of permits, or adds a permit to the round. A grant at or after `probe_at` is a probe.
 //! 3. `note_figure` ends the round. The caller may then debit more or refund, and the next grant begins a new round.
 //! 4. `give_back` removes the entry once nothing is left to refund.
 
@@ -160,7 +160,13 @@ impl UseByOthers {
     }
 
     /// Records a grant. Any call can bring a figure, so every grant postpones the next probe.
-    pub(crate) fn granted(&mut self, scope_value: &Label, permit: PermitId, amount: u64, now: ClusterTime) {
+    pub(crate) fn record_grant(
+        &mut self,
+        scope_value: &Label,
+        permit: PermitId,
+        amount: u64,
+        now: ClusterTime,
+    ) {
         let Some(entry) = self.by_scope_value.get_mut(scope_value) else { return };
         let is_probe = entry.probe_at <= now;
         entry.probe = is_probe.then_some(permit);

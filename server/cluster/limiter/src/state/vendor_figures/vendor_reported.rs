@@ -160,7 +160,7 @@ impl VendorReported {
     }
 
     /// Debits a granted amount from the reduced rate that follows a block of this key, consumer or subject, if there is one.
-    pub(crate) fn granted(&mut self, scope_value: &Label, amount: u64, now: ClusterTime) {
+    pub(crate) fn record_grant(&mut self, scope_value: &Label, amount: u64, now: ClusterTime) {
         let Some(entry) = self.by_scope_value.get_mut(scope_value) else { return };
         entry.ramp.take_if(|ramp| ramp.is_over(now));
         if let Some(ramp) = &mut entry.ramp {
@@ -374,7 +374,7 @@ mod tests {
                 prop_assert!(granted - last_amount <= allowed, "{granted} granted, {allowed} allowed");
                 last_amount = u128::from(amount) * 1_000_000;
                 granted += last_amount;
-                reported.granted(&value, amount, now);
+                reported.record_grant(&value, amount, now);
                 let bytes = minicbor::to_vec(&reported).unwrap();
                 prop_assert_eq!(minicbor::decode::<VendorReported>(&bytes).unwrap(), reported.clone());
             }
@@ -409,7 +409,7 @@ mod tests {
         let before = reported.clone();
         reported.hold(&value, soon, ramp(soon), now);
         assert_eq!(reported, before);
-        reported.granted(&value, 1, later);
+        reported.record_grant(&value, 1, later);
         let pace = reported.pace(&value, later).expect("the ramp has begun");
         assert!(!pace.next_in.is_zero());
         assert_eq!(pace.full_in, lasts);

@@ -58,7 +58,7 @@ pub(super) fn debit_limits(
     now: Stamp,
 ) {
     let permit = new_permit.id;
-    let ResourceState { definition, limits, .. } = state;
+    let ResourceState { effective: definition, limits, .. } = state;
     let budget_context = BudgetContext::of(definition, consumer);
     for demand in demands.iter().filter(|demand| demand.fits) {
         let kind = &definition.limits[demand.limit].kind;
@@ -69,10 +69,10 @@ pub(super) fn debit_limits(
         let scope_value = &demand.scope_value;
         // Update the records of what the vendor has reported about this limit, and of its use by programs outside Tollgate.
         if let Some(reported) = reported.get_mut() {
-            reported.granted(scope_value, demand.amount, now.cluster);
+            reported.record_grant(scope_value, demand.amount, now.cluster);
         }
         if let Some(by_others) = by_others.get_mut() {
-            by_others.granted(scope_value, permit, demand.amount, now.cluster);
+            by_others.record_grant(scope_value, permit, demand.amount, now.cluster);
         }
         match counters {
             Counters::Rate(counters) => {

@@ -1,8 +1,9 @@
 //! Times one cycle of a slowdown under log version 5: a *pause*, a constant reduced rate (the *level*), and a *rise* to the full
 //! rate. Only the replay of old log entries uses this.
 //!
-//! `refused` decides whether a refusal (such as a 429) starts another pause. `plan` then computes the level and the rise that follow
-//! it. Both take `recent`, the rate that the vendor accepted just before. The *stated* rate is that of the resource's limits.
+//! `record_refusal` decides whether a refusal (such as a 429) starts another pause. `plan` then computes the level and the rise
+//! that follow it. Both take `recent`, the rate that the vendor accepted just before. The *stated* rate is that of the resource's
+//! limits.
 
 use minicbor::{Decode, Encode};
 
@@ -118,11 +119,11 @@ impl Pacer {
         pacer
     }
 
-    pub fn granted(&mut self, permit: PermitId, cost: u64, now: ClusterTime) {
+    pub fn record_grant(&mut self, permit: PermitId, cost: u64, now: ClusterTime) {
         if self.paused_until <= now {
             self.probe.get_or_insert(permit);
         }
-        self.estimate.granted(cost);
+        self.estimate.record_grant(cost);
     }
 
     pub fn not_accepted(&mut self, cost: u64, granted_at: ClusterTime) {
@@ -140,7 +141,7 @@ impl Pacer {
     }
 
     /// Counts the refusal of a call that was granted after the pause. Returns `None` unless it starts another pause.
-    pub(super) fn refused(
+    pub(super) fn record_refusal(
         &mut self,
         pace: &mut Option<Pace>,
         (rates, recent): (Rates, u64),
@@ -175,7 +176,7 @@ impl Pacer {
             names_wait: matches!(refusal.wait, RefusalWait::Stated(_)),
             full: rates.by_limits.unwrap_or(u64::MAX),
         };
-        let finding = self.estimate.refused(observed, now);
+        let finding = self.estimate.record_refusal(observed, now);
         // The guessed level was too high. Start over from the rate that the vendor has accepted.
         if self.is_trial && self.estimate.cycle.is_clearly_refused() {
             self.estimate.restart(Estimate::new(share(recent, FAILED_TRIAL_PERCENT), Cause::Dense, now));

@@ -1,8 +1,8 @@
 //! Estimates the rate that the vendor accepts. Only the replay of log version 5 uses this.
 //!
-//! Permits are granted at a *level* just below the estimate, and then in a *rise* that tests higher rates. `refused` collects
-//! refusals (such as 429s) until they allow a conclusion. A refused rise confirms or raises the estimate. Refusals at the level
-//! lower it: sharply if they are *dense* (most calls), and in small steps if they are *thin* (occasional).
+//! Permits are granted at a *level* just below the estimate, and then in a *rise* that tests higher rates. `record_refusal`
+//! collects refusals (such as 429s) until they allow a conclusion. A refused rise confirms or raises the estimate. Refusals at
+//! the level lower it: sharply if they are *dense* (most calls), and in small steps if they are *thin* (occasional).
 //!
 //! Four kinds of vendor mislead the estimate:
 //!
@@ -208,7 +208,7 @@ impl Estimate {
         Estimate { whole, ..Estimate::new(sustained, Cause::Thin, now) }
     }
 
-    pub fn granted(&mut self, cost: u64) {
+    pub fn record_grant(&mut self, cost: u64) {
         let tolerated = if self.whole.is_some() { TOLERATED_WHOLE } else { TOLERATED + self.noise * 7 / 5 };
         self.score = self.score.saturating_sub(tolerated);
         self.dense_score = self.dense_score.saturating_sub(DENSE_SHARE);
@@ -245,7 +245,7 @@ impl Estimate {
     }
 
     /// Counts a refusal. If there is now enough evidence, corrects the estimate and begins a new cycle.
-    pub fn refused(&mut self, observed: Observed, now: ClusterTime) -> Finding {
+    pub fn record_refusal(&mut self, observed: Observed, now: ClusterTime) -> Finding {
         if observed.peak.is_some() && self.is_sample_stray() {
             self.score = 0;
         }

@@ -106,7 +106,7 @@ impl Condition {
         match self.pacer.as_mut() {
             Some(pacer) => {
                 let burst = rates.by_limits.and_then(|full| self.load.burst(full, rates.window, now));
-                pacer.refused(&mut self.pace, (rates, accepted_rate), burst, refusal, now)?;
+                pacer.record_refusal(&mut self.pace, (rates, accepted_rate), burst, refusal, now)?;
             }
             None => {
                 let estimate = self.first_estimate((rates, accepted_rate), refusal, now)?;
@@ -129,7 +129,7 @@ impl Condition {
         if refusal.is_retry && self.load.refusals(rates.window, now) < THIN {
             return None;
         }
-        self.load.refused(refusal.cost, refusal.granted_at, rates.window, now);
+        self.load.record_refusal(refusal.cost, refusal.granted_at, rates.window, now);
         let since = self.load.cluster_since(now)?;
         // Refusals that are spread over more than a window are *thin* (occasional). Otherwise they are *dense*.
         Some(match self.load.mean_rate(since, now).filter(|_| now.since(since) > rates.window) {

@@ -23,14 +23,14 @@ impl ResourceState {
         now: Stamp,
     ) -> Vec<DetachedUse> {
         let mut set_aside = Vec::new();
-        let has_same_tolerance = new.dispatch_tolerance == self.definition.dispatch_tolerance;
+        let has_same_tolerance = new.dispatch_tolerance == self.effective.dispatch_tolerance;
         for limit_index in 0..self.limits.len() {
             let is_unchanged =
                 has_same_tolerance && new.limits.contains(&self.written_definition().limits[limit_index]);
             if is_unchanged {
                 continue;
             }
-            let params = counter_params_of(&self.definition, &self.definition.limits[limit_index]);
+            let params = counter_params_of(&self.effective, &self.effective.limits[limit_index]);
             let LimitState { id, counters: Counters::Rate(counters), by_others, .. } =
                 &mut self.limits[limit_index]
             else {
@@ -51,7 +51,7 @@ impl ResourceState {
     pub(in crate::state) fn restore_use_by_others(&mut self, set_aside: Vec<DetachedUse>, now: Stamp) {
         for DetachedUse { limit, scope_value, amount } in set_aside {
             let Some(limit_index) = self.position(limit) else { continue };
-            let params = counter_params_of(&self.definition, &self.definition.limits[limit_index]);
+            let params = counter_params_of(&self.effective, &self.effective.limits[limit_index]);
             let LimitState { counters: Counters::Rate(counters), by_others, .. } =
                 &mut self.limits[limit_index]
             else {

@@ -14,8 +14,8 @@ impl ResourceState {
 
     /// Converts the sums that log versions before 6 stored into refundable debits, and allows a probe at once.
     pub(crate) fn adopt_summed_use_by_others(&mut self, now: Stamp) {
-        for (limit, state) in self.definition.limits.iter().zip(&mut self.limits) {
-            let params = counter_params_of(&self.definition, limit);
+        for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
+            let params = counter_params_of(&self.effective, limit);
             let LimitState { counters: Counters::Rate(counters), reported, by_others, .. } = state else {
                 continue;
             };
