@@ -59,26 +59,37 @@ struct ConsumerShare {
 
 /// The sort key of a request in fair queueing: first its consumer's tag (usage divided by weight), then its arrival. The smallest
 /// value is served first.
-pub(crate) type FairRank = (Tag, Arrival);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FairRank {
+    tag: Tag,
+    pub arrival: Arrival,
+}
+
+/// Decides where a consumer starts in the fair order, if it has no request in the line yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Seniority {
+    /// The request has just arrived, so it starts no earlier than the first waiting consumer.
+    Newcomer,
+    /// The request has already waited in a line, so it may start ahead of all waiting consumers.
+    HasWaited,
+}
 
 impl FairOrder {
     /// The flow (group of similar requests) to serve next, and its position in the fair order.
     pub fn first(&self) -> Option<(FairRank, FlowId)> {
         let (tag, arrival, consumer) = self.order.first()?;
         let flow = self.shares.get(consumer)?.flows.get(arrival)?;
-        Some(((*tag, *arrival), *flow))
+        Some((FairRank { tag: *tag, arrival: *arrival }, *flow))
     }
 
-    /// The position in the fair order that a request of `consumer` would have if it arrived at `arrival`. For `is_new_flow`, see
-    /// `insert`.
-    pub fn rank_of(&self, consumer: &Label, arrival: Arrival, is_new_flow: bool) -> FairRank {
-        (self.start_tag(consumer, is_new_flow), arrival)
+    /// The position in the fair order that a request of `consumer` would have if it arrived at `arrival`.
+    pub fn rank_of(&self, consumer: &Label, arrival: Arrival, seniority: Seniority) -> FairRank {
+        FairRank { tag: self.start_tag(consumer, seniority), arrival }
     }
 
-    /// Adds a flow (group of similar requests) to the fair order. `is_new_flow` is true if the flow has not been in any wait line
-    /// before.
-    pub fn insert(&mut self, consumer: &Label, arrival: Arrival, flow: FlowId, is_new_flow: bool) {
-        let tag = self.start_tag(consumer, is_new_flow);
+    /// Adds a flow (group of similar requests) to the fair order.
+    pub fn insert(&mut self, consumer: &Label, arrival: Arrival, flow: FlowId, seniority: Seniority) {
+        let tag = self.start_tag(consumer, seniority);
         self.update_share(consumer, |share| {
             share.tag = tag;
             share.flows.insert(arrival, flow);
@@ -86,10 +97,9 @@ impl FairOrder {
     }
 
     /// Records the consumer's position in this limit's fair order, as if it began to wait here now. Its request actually waits
-    /// for another limit, but may have to wait for this limit later, and then starts from the recorded position. For
-    /// `is_new_flow`, see [`FairOrder::insert`].
-    pub fn remember_rank(&mut self, consumer: &Label, is_new_flow: bool) {
-        let tag = self.start_tag(consumer, is_new_flow);
+    /// for another limit, but may have to wait for this limit later, and then starts from the recorded position.
+    pub fn remember_rank(&mut self, consumer: &Label, seniority: Seniority) {
+        let tag = self.start_tag(consumer, seniority);
         self.update_share(consumer, |share| share.tag = tag);
     }
 
@@ -111,8 +121,8 @@ impl FairOrder {
 
     /// Counts a granted request of cost `amount` against the consumer's fair share, whether or not the request waited in this
     /// wait line.
-    pub fn charge(&mut self, consumer: &Label, amount: u64, weight: u32, is_new_flow: bool) {
-        let start = self.start_tag(consumer, is_new_flow);
+    pub fn charge(&mut self, consumer: &Label, amount: u64, weight: u32, seniority: Seniority) {
+        let start = self.start_tag(consumer, seniority);
         // Fair queueing serves the consumer with the smallest tag, and virtual time follows that tag. A request that has waited
         // very long can be granted out of order, with a larger tag. Do not let it advance virtual time past the consumers that
         // still wait.
@@ -124,7 +134,7 @@ impl FairOrder {
     }
 
     /// The virtual time at which the consumer's next request starts.
-    fn start_tag(&self, consumer: &Label, is_new_flow: bool) -> Tag {
+    fn start_tag(&self, consumer: &Label, seniority: Seniority) -> Tag {
         let share = self.shares.get(consumer);
         let stored_tag = share.map_or(0, |share| share.tag);
         let is_already_waiting = share.is_some_and(|share| !share.flows.is_empty());
@@ -133,7 +143,9 @@ impl FairOrder {
         }
         // Being idle earns no credit, and a new flow does not start ahead of all waiting consumers.
         let mut tag = stored_tag.max(self.virtual_time);
-        if is_new_flow && let Some((first_tag, _, _)) = self.order.first() {
+        if seniority == Seniority::Newcomer
+            && let Some((first_tag, _, _)) = self.order.first()
+        {
             tag = tag.max(*first_tag);
         }
         tag

@@ -13,7 +13,7 @@ use tollgate_limiter::Priority;
 
 use super::{
     arrival::{Arrival, ArrivedAt},
-    fair::{FairOrder, FairRank},
+    fair::{FairOrder, FairRank, Seniority},
     flow::{FlowId, FlowKey},
 };
 
@@ -51,9 +51,7 @@ pub(crate) struct Contender<'a> {
     pub flow: FlowId,
     pub key: &'a FlowKey,
     pub arrival: Arrival,
-    /// Whether the request is ranked as a new arrival, which fair queueing does not start ahead of the consumers that already
-    /// wait.
-    pub is_new: bool,
+    pub seniority: Seniority,
 }
 
 /// The flow that is first by priority and fair share, regardless of ageing.
@@ -73,16 +71,16 @@ impl LineQueue {
     }
 
     pub fn insert(&mut self, contender: Contender) {
-        let Contender { flow, key, arrival, is_new } = contender;
+        let Contender { flow, key, arrival, seniority } = contender;
         self.by_age.insert(arrival, (key.priority, flow));
-        self.by_priority.entry(key.priority).or_default().insert(&key.consumer, arrival, flow, is_new);
+        self.by_priority.entry(key.priority).or_default().insert(&key.consumer, arrival, flow, seniority);
     }
 
     /// Records the position that the consumer of `contender` would get if it began to wait for this limit now. The request
     /// actually waits elsewhere, but starts from this position if it later has to wait here.
     pub fn remember_rank(&mut self, contender: Contender) {
         let order = self.by_priority.entry(contender.key.priority).or_default();
-        order.remember_rank(&contender.key.consumer, contender.is_new);
+        order.remember_rank(&contender.key.consumer, contender.seniority);
     }
 
     pub fn leave(&mut self, key: &FlowKey, arrival: Arrival) {
@@ -111,8 +109,8 @@ impl LineQueue {
         {
             return Some(NextWaiter { flow, priority, arrival, is_aged: true });
         }
-        let FirstInOrder { priority, rank: (_, arrival), flow } = self.first_in_order()?;
-        Some(NextWaiter { flow, priority, arrival, is_aged: false })
+        let FirstInOrder { priority, rank, flow } = self.first_in_order()?;
+        Some(NextWaiter { flow, priority, arrival: rank.arrival, is_aged: false })
     }
 
     /// Whether this wait line holds a request that must be served before the `contender` request.
@@ -133,7 +131,7 @@ impl LineQueue {
             return false;
         }
         let Some(order) = self.by_priority.get(&priority) else { return false };
-        rank < order.rank_of(&contender.key.consumer, contender.arrival, contender.is_new)
+        rank < order.rank_of(&contender.key.consumer, contender.arrival, contender.seniority)
     }
 
     /// Records that the `contender` request got a permit through this wait line. The permit counts against its consumer's fair
@@ -144,7 +142,7 @@ impl LineQueue {
         self.grants_since_oldest =
             if is_granted_by_age { 0 } else { GRANTS_BEFORE_OLDEST.min(self.grants_since_oldest + 1) };
         let order = self.by_priority.entry(contender.key.priority).or_default();
-        order.charge(&contender.key.consumer, amount, weight, contender.is_new);
+        order.charge(&contender.key.consumer, amount, weight, contender.seniority);
     }
 
     /// If the oldest request will move to the front as soon as it has waited for the resource's `ageing` time, returns its

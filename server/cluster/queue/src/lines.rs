@@ -13,7 +13,10 @@ mod consistency;
 mod reservation;
 mod schedule;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use tollgate_limiter::{ClusterTime, Line, Nanos, Priority};
 
@@ -51,10 +54,16 @@ pub(crate) struct Lines {
 
 /// The order in which waiting requests are checked against the limits: higher priorities first, then earlier arrivals.
 /// A smaller value is more urgent.
-pub(crate) type Urgency = (std::cmp::Reverse<Priority>, Arrival);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Urgency {
+    priority: Reverse<Priority>,
+    arrival: Arrival,
+}
 
-fn urgency_of(priority: Priority, arrival: Arrival) -> Urgency {
-    (std::cmp::Reverse(priority), arrival)
+impl Urgency {
+    fn new(priority: Priority, arrival: Arrival) -> Urgency {
+        Urgency { priority: Reverse(priority), arrival }
+    }
 }
 
 /// A pending check of a waiting request against the limiter.
@@ -75,10 +84,34 @@ struct LineState {
     queue: LineQueue,
     /// The request that was found to be blocked at the last check.
     known_blocked: Option<Arrival>,
-    // This line's keys in the indexes `timers`, `pending_checks` and `empty_lines` of `Lines`.
-    due: Option<ClusterTime>,
-    pending_check: Option<Urgency>,
+    next_check: NextCheck,
+    /// While the line is empty, its sequence number in `Lines::empty_lines`.
     emptied_sequence: Option<u64>,
+}
+
+/// When a line's next request is checked against the limiter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum NextCheck {
+    /// Only after an event, such as a new request or an operator's change.
+    #[default]
+    Unscheduled,
+    /// As soon as possible. The line is listed in `Lines::pending_checks`.
+    Pending(Urgency),
+    /// At this time. The line is listed in `Lines::timers`.
+    At(ClusterTime),
+}
+
+impl NextCheck {
+    fn is_pending(self) -> bool {
+        matches!(self, NextCheck::Pending(_))
+    }
+
+    fn timer(self) -> Option<ClusterTime> {
+        match self {
+            NextCheck::At(due) => Some(due),
+            NextCheck::Unscheduled | NextCheck::Pending(_) => None,
+        }
+    }
 }
 
 impl Lines {
@@ -111,7 +144,7 @@ impl Lines {
         while let Some((urgency, check)) = self.pending_checks.pop_first() {
             let PendingCheck::Line(line) = &check else { return Some(check) };
             if let Some(state) = self.lines.get_mut(line) {
-                state.pending_check = None;
+                state.next_check = NextCheck::Unscheduled;
                 state.known_blocked = None;
             }
             match self.next(line) {
@@ -132,23 +165,23 @@ impl Lines {
     }
 
     /// Schedules the first check of a new flow against the limits.
-    pub fn add_new_flow(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
-        self.pending_checks.insert((urgency_of(key.priority, head), PendingCheck::NewFlow(flow)));
+    pub fn schedule_first_check(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
+        self.pending_checks.insert((Urgency::new(key.priority, head), PendingCheck::NewFlow(flow)));
     }
 
     /// Cancels the first check of a new flow against the limits.
-    pub fn remove_new_flow(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
-        self.pending_checks.remove(&(urgency_of(key.priority, head), PendingCheck::NewFlow(flow)));
+    pub fn cancel_first_check(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
+        self.pending_checks.remove(&(Urgency::new(key.priority, head), PendingCheck::NewFlow(flow)));
     }
 
     /// Schedules a check of a flow against the limits, even if it is not next in its wait line.
     pub fn schedule_recheck(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
-        self.pending_checks.insert((urgency_of(key.priority, head), PendingCheck::Recheck(flow)));
+        self.pending_checks.insert((Urgency::new(key.priority, head), PendingCheck::Recheck(flow)));
     }
 
     /// Cancels the check that `schedule_recheck` scheduled, because the request `head` was already checked or has left the queue.
     pub fn cancel_recheck(&mut self, flow: FlowId, key: &FlowKey, head: Arrival) {
-        self.pending_checks.remove(&(urgency_of(key.priority, head), PendingCheck::Recheck(flow)));
+        self.pending_checks.remove(&(Urgency::new(key.priority, head), PendingCheck::Recheck(flow)));
     }
 
     /// The request that is served next among the requests that wait in `line`.
@@ -255,6 +288,6 @@ impl Lines {
 
 impl NextWaiter {
     fn urgency(&self) -> Urgency {
-        urgency_of(self.priority, self.arrival)
+        Urgency::new(self.priority, self.arrival)
     }
 }

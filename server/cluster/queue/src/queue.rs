@@ -149,7 +149,7 @@ impl<C> WaitingQueue<C> {
     /// Makes the queue check a resource's waiting requests against its limits again. Call this after the resource was created,
     /// updated or deleted, or its pauses or keys changed.
     pub fn on_resource_changed(&mut self, resource: &ResourceName) {
-        self.wake_resource(resource, |resource_queue| resource_queue.lines().wake_all());
+        self.wake_resource(resource, |resource_queue| resource_queue.lines_mut().schedule_all());
     }
 
     /// Sets the current time. Call this often, because cluster time and wall time can both jump relative to the monotonic clock:
@@ -218,14 +218,14 @@ impl<C> WaitingQueue<C> {
     pub(crate) fn reschedule(&mut self, resource: &ResourceName) {
         let Some(resource_queue) = self.resource_queues.get_mut(resource) else { return };
         let due = resource_queue.next_due();
-        if resource_queue.scheduled != due {
-            if let Some(old_due) = resource_queue.scheduled {
+        if resource_queue.timer != due {
+            if let Some(old_due) = resource_queue.timer {
                 self.timers.remove(&(old_due, resource.clone()));
             }
             if let Some(due) = due {
                 self.timers.insert((due, resource.clone()));
             }
-            resource_queue.scheduled = due;
+            resource_queue.timer = due;
         }
 
         if resource_queue.has_work() {

@@ -1,12 +1,13 @@
-//! The queue of one resource. Similar requests are grouped into flows, and each flow waits in the line of the limit that blocks
-//! it.
+//! The queue of one resource. It groups similar requests into flows, which are served in order of arrival. Only the first request
+//! of each flow waits in a line, the line of the limit that blocks it. For example, 1,000 searches of one consumer take one place
+//! in the line of the search limit.
 //!
-//! `turns.rs` takes a request with `take_candidate`, checks it against the limiter, and reports the result: `block` if the
-//! limiter denies it, `wait_behind` if another request must go first, or `charge_grant` if it is granted. A `Passage` names a
-//! line whose capacity the request needs, and the amount. "Any key" refers to the resource's vendor API keys, not to a `FlowKey`.
+//! `turns.rs` takes a request with `take_candidate`, and checks it against the limiter. If the request is granted, it calls
+//! `charge_grant` and removes the request. Otherwise `blocking.rs` moves the flow to the line in which it must wait.
 
-mod calls;
+mod blocking;
 mod candidate;
+mod coalesce_index;
 #[cfg(test)]
 mod consistency;
 
@@ -15,10 +16,10 @@ use std::{
     sync::Arc,
 };
 
-use tollgate_limiter::{Acquire, ClusterTime, Grouping, Label, Line, Nanos, Obstacle, Passage};
+use tollgate_limiter::{Acquire, ClusterTime, CoalesceKey, Freed, Grouping, Label, Line, Nanos, Passage};
 
-use self::calls::FlowsByCoalesceKey;
 pub(crate) use self::candidate::Candidate;
+use self::coalesce_index::FlowsByCoalesceKey;
 use super::{
     QueueTime, WaiterId,
     arrival::Arrival,
@@ -26,18 +27,6 @@ use super::{
     lines::{Lines, PendingCheck},
     waiter_counts::WaiterCounts,
 };
-
-/// How long a limit may stay idle for a request that a second limit blocks.
-///
-/// Suppose a request reaches the front of the queue for limit A, but limit B has no room. It keeps its place at both limits if B
-/// has room within this time, or within the time that the request has already waited for A. So two limits that block a request
-/// alternately cannot starve it, and no limit stays idle much longer than the request has waited for it.
-const RESERVE_PLACES_WITHIN: Nanos = Nanos::from_secs(1);
-
-/// The polling interval for a request that waits behind others and can become grantable through the passing of time alone. This
-/// applies if the request accepts any key, because the best key changes as limits refill. It also applies while calls are slowed
-/// down after a vendor's refusal, because that slowdown expires.
-pub(crate) const RECHECK_AFTER: Nanos = Nanos::from_millis(100);
 
 /// The waiters of one resource.
 #[derive(Debug)]
@@ -50,7 +39,7 @@ pub(crate) struct ResourceQueue {
     pub zero_wait: BTreeSet<WaiterId>,
     /// When this resource's waiting requests are next due to be checked, as recorded in
     /// [`WaitingQueue::timers`](super::WaitingQueue). `None` if no check is scheduled.
-    pub scheduled: Option<ClusterTime>,
+    pub timer: Option<ClusterTime>,
     lines: Lines,
     flows: BTreeMap<FlowId, Flow>,
     by_key: BTreeMap<Arc<FlowKey>, FlowId>,
@@ -63,7 +52,7 @@ impl ResourceQueue {
             grouping,
             counts: WaiterCounts::default(),
             zero_wait: BTreeSet::new(),
-            scheduled: None,
+            timer: None,
             lines: Lines::new(now, ageing),
             flows: BTreeMap::new(),
             by_key: BTreeMap::new(),
@@ -73,6 +62,11 @@ impl ResourceQueue {
 
     pub fn is_empty(&self) -> bool {
         self.flows.is_empty()
+    }
+
+    /// Whether any waiting request is scheduled to be checked against the limits.
+    pub fn has_pending_checks(&self) -> bool {
+        self.lines.has_pending_checks()
     }
 
     /// Whether any waiter could be checked or answered now.
@@ -86,7 +80,7 @@ impl ResourceQueue {
 
     /// The resource's wait lines (one for each limit that blocks requests), so that blocked requests can be scheduled for another
     /// check.
-    pub fn lines(&mut self) -> &mut Lines {
+    pub fn lines_mut(&mut self) -> &mut Lines {
         &mut self.lines
     }
 
@@ -161,7 +155,7 @@ impl ResourceQueue {
     fn create_flow(&mut self, id: FlowId, key: FlowKey, arrival: Arrival, acquire: &Acquire) {
         let key = Arc::new(key);
         let strings = SharedStrings::of(acquire);
-        self.lines.add_new_flow(id, &key, arrival);
+        self.lines.schedule_first_check(id, &key, arrival);
         self.by_coalesce_key.add(&key, id);
         self.by_key.insert(key.clone(), id);
         let members = [arrival].into();
@@ -201,91 +195,8 @@ impl ResourceQueue {
         }
     }
 
-    /// Moves a request that the limiter denied into the wait line of the limit or other obstacle that blocks it.
-    pub fn block(&mut self, candidate: &Candidate, obstacle: Obstacle) {
-        let lost_turn = self.flows.get(&candidate.flow).is_some_and(|flow| flow.lost_turn);
-        self.update_reservation(candidate, &obstacle, lost_turn);
-
-        let Obstacle { line, frees_in } = obstacle;
-        self.move_to_line(candidate, &line, frees_in);
-        // The request has already missed a permit because of a second limit, so let its reserved places block equal priorities
-        // too.
-        if lost_turn {
-            self.lines.strengthen_reservation(candidate.flow, &line);
-        }
-
-        // A request that moves out of a limit's line has missed its turn at that limit.
-        if let Some(current_line @ Line::Limit { .. }) = &candidate.current_line
-            && *current_line != line
-            && let Some(flow) = self.flows.get_mut(&candidate.flow)
-        {
-            flow.lost_turn = true;
-        }
-    }
-
-    /// Lets a request keep its place in its current line if `obstacle` blocks it only briefly. Otherwise cancels its reservation.
-    fn update_reservation(&mut self, candidate: &Candidate, obstacle: &Obstacle, lost_turn: bool) {
-        let clears_soon = obstacle.frees_in.is_some_and(|span| span <= self.reservation_max(candidate.flow));
-        // A request that waits for another call may share its result, and then needs no capacity at all.
-        let waits_for_other_call = matches!(obstacle.line, Line::Call { .. } | Line::Retry { .. });
-        let keeps_place = clears_soon && candidate.may_reserve_places(lost_turn) && !waits_for_other_call;
-        if keeps_place && let Some(current_line) = &candidate.current_line {
-            let changes_line = *current_line != obstacle.line;
-            if changes_line || self.lines.has_reservation(candidate.arrival) {
-                self.lines.reserve_places(candidate.as_next_waiter(), current_line, &obstacle.line);
-            }
-        } else {
-            self.lines.cancel_reservation(candidate.arrival);
-        }
-    }
-
-    /// Among the wait lines of the limits that the request needs, finds the first in which another request must be served before
-    /// it.
-    pub fn find_line_with_request_ahead<'a>(
-        &self,
-        candidate: &Candidate,
-        passages: &'a [Passage],
-    ) -> Option<&'a Line> {
-        for Passage { line, .. } in passages {
-            let contender = candidate.as_contender_in(line, passages);
-            if self.lines.has_request_ahead_of(line, contender, candidate.is_aged) {
-                return Some(line);
-            }
-        }
-        None
-    }
-
-    /// Makes a request that fits its limits wait, because other requests in the wait line `line` must be served first.
-    ///
-    /// `passages` lists the capacity that the request needs. `backdated_by` is the age of that list, which is zero unless grants
-    /// are being backdated.
-    pub fn wait_behind(
-        &mut self,
-        candidate: &Candidate,
-        line: &Line,
-        passages: &[Passage],
-        backdated_by: Nanos,
-    ) {
-        let mut check_in = self.lines.due_in(line);
-        let any_key_line = candidate.any_key_line_for(line, passages);
-        if any_key_line.is_some() || matches!(line, Line::Throttled { .. }) {
-            // Time alone can unblock the request, so poll it.
-            check_in = Some(sooner_of(check_in, RECHECK_AFTER));
-        }
-        let line = any_key_line.unwrap_or(line);
-
-        match budget_line_for(line, passages) {
-            Some((budget_line, reserve_has_room_in)) => {
-                let reserve_has_room_in = reserve_has_room_in.saturating_sub(backdated_by);
-                self.lines.remember_rank(line, candidate.as_contender_in(line, passages));
-                self.move_to_line(candidate, budget_line, Some(sooner_of(check_in, reserve_has_room_in)))
-            }
-            None => self.move_to_line(candidate, line, check_in),
-        }
-    }
-
     /// Records that the candidate request gets a permit, which counts against its consumer's fair share at every limit that it
-    /// uses. The request must still be removed from the queue afterwards.
+    /// uses (`passages`). The request must still be removed from the queue afterwards.
     pub fn charge_grant(&mut self, candidate: &Candidate, passages: &[Passage], weight: u32) {
         for Passage { line, amount, .. } in passages {
             self.lines.charge_grant(line, candidate.as_contender_in(line, passages), *amount, weight);
@@ -308,46 +219,39 @@ impl ResourceQueue {
         }
     }
 
-    /// The wait line that holds a flow, and the time until that line is checked against the limits again.
-    pub fn line_of(&self, id: FlowId) -> (Option<&Line>, Option<Nanos>) {
-        let line = self.flows.get(&id).and_then(|flow| flow.line.as_ref());
-        (line, line.and_then(|line| self.lines.due_in(line)))
+    /// The wait line that holds a flow. `None` before the flow's first check.
+    pub fn line_of(&self, id: FlowId) -> Option<&Line> {
+        self.flows.get(&id)?.line.as_ref()
     }
 
-    /// How long the flow's first request may leave a limit idle while it waits for a second limit.
-    fn reservation_max(&self, id: FlowId) -> Nanos {
-        let now = self.lines.now().monotonic;
-        let in_line_since = self.flows.get(&id).map_or(now, |flow| flow.in_line_since);
-        RESERVE_PLACES_WITHIN.max(now.saturating_sub(in_line_since))
+    /// The time until the flow's line is checked against the limits again, if that line has a timer.
+    pub fn next_check_in(&self, id: FlowId) -> Option<Nanos> {
+        self.lines.due_in(self.line_of(id)?)
     }
 
-    /// Puts the request's flow into `line`, and schedules the line's next check. `frees_in` is the time until the request should
-    /// be checked again, if that is known.
-    fn move_to_line(&mut self, candidate: &Candidate, line: &Line, frees_in: Option<Nanos>) {
-        let Some(flow) = self.flows.get_mut(&candidate.flow) else { return };
-        let were_equals_blocked = self.lines.reservation_blocks_equal_priority();
-        if candidate.current_line.as_ref() != Some(line) {
-            flow.line = Some(line.clone());
-            flow.in_line_since = self.lines.now().monotonic;
-            if let Some(current_line) = &candidate.current_line {
-                self.lines.leave(current_line, &candidate.key, candidate.arrival);
+    /// Schedules another check of the requests that wait for the freed capacity, or for the result of a shared call that has
+    /// ended.
+    pub fn wake(&mut self, freed: &Freed) {
+        for line in &freed.lines {
+            self.lines.schedule_with_budget_lines(line);
+            if let Line::Call { key } = line {
+                self.recheck_coalesced_flows(key, line);
             }
-            self.lines.insert(line, candidate.as_contender());
         }
+    }
 
-        let Some(next) = self.lines.next(line).filter(|next| next.flow == candidate.flow) else {
-            // Another request is first in the line.
-            self.lines.schedule_check_unless_blocked(line);
-            return;
-        };
-        // The request's last check is outdated if it now goes first because of its age, or if its move has weakened a reservation
-        // that may have held it back.
-        let has_gained_precedence = next.is_aged && !candidate.is_aged;
-        let was_reservation_weakened = were_equals_blocked && !self.lines.reservation_blocks_equal_priority();
-        if has_gained_precedence || was_reservation_weakened {
-            self.lines.schedule_check(line);
-        } else {
-            self.lines.mark_blocked(line, frees_in);
+    /// Schedules another check of the requests that could share the result of the call with this `coalesce_key`, but are not
+    /// in that call's wait line, `call_line`. They wait elsewhere because a limit blocked them before the call began. New
+    /// requests are skipped, because they are checked anyway.
+    fn recheck_coalesced_flows(&mut self, coalesce_key: &CoalesceKey, call_line: &Line) {
+        for id in self.by_coalesce_key.of(coalesce_key) {
+            let Some(flow) = self.flows.get(&id) else { continue };
+            if let Some(own_line) = &flow.line
+                && own_line != call_line
+                && let Some(head) = flow.head()
+            {
+                self.lines.schedule_recheck(id, &flow.key, head);
+            }
         }
     }
 
@@ -374,9 +278,9 @@ impl ResourceQueue {
             (Some(line), None) => self.lines.leave(line, &key, old_head),
             // The flow still awaits its first check, which is indexed by its first request.
             (None, _) => {
-                self.lines.remove_new_flow(id, &key, old_head);
+                self.lines.cancel_first_check(id, &key, old_head);
                 if let Some(head) = head {
-                    self.lines.add_new_flow(id, &key, head);
+                    self.lines.schedule_first_check(id, &key, head);
                 }
             }
         }
@@ -387,28 +291,4 @@ impl ResourceQueue {
             self.by_coalesce_key.remove(&key, id);
         }
     }
-}
-
-fn sooner_of(optional: Option<Nanos>, other: Nanos) -> Nanos {
-    optional.map_or(other, |span| span.min(other))
-}
-
-/// Redirects a request from a limit's wait line for all consumers to the line of its own budget, if that budget reserves a share
-/// of the limit. Returns the budget's line, and the time until the reserved share has room for the request.
-///
-/// In the line for all consumers, the request would miss the capacity that is reserved for it. It loses nothing by moving: for
-/// the unreserved capacity, it keeps the position that it would have had in that line.
-fn budget_line_for<'a>(line: &Line, passages: &'a [Passage]) -> Option<(&'a Line, Nanos)> {
-    let blocked = passages.iter().find(|passage| passage.line == *line)?;
-    let Line::Limit { limit, scope_value, budget: None } = line else { return None };
-    let reserve_has_room_in = blocked.covered_in?;
-    for passage in passages {
-        if let Line::Limit { limit: other_limit, scope_value: other_value, budget: Some(_) } = &passage.line
-            && other_limit == limit
-            && other_value == scope_value
-        {
-            return Some((&passage.line, reserve_has_room_in));
-        }
-    }
-    None
 }

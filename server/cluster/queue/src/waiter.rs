@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tollgate_limiter::{Acquire, CommandResult, Label, Nanos, ResourceName, Stamp, WallTime};
+use tollgate_limiter::{Acquire, CommandResult, Label, Nanos, ResourceName, Stamp};
 
 /// One moment, on two time scales. Timeouts and arrivals use the leader's monotonic clock, which keeps running when cluster time
 /// stands still. The capacity of limits follows cluster time.
@@ -22,9 +22,7 @@ impl QueueTime {
 
     /// The moment that is `span` earlier, in both monotonic time and cluster time.
     pub fn before(self, span: Nanos) -> QueueTime {
-        let Stamp { cluster, wall } = self.stamp;
-        let stamp = Stamp { cluster: cluster - span, wall: WallTime(wall.0.saturating_sub_unsigned(span.0)) };
-        QueueTime { monotonic: self.monotonic.saturating_sub(span), stamp }
+        QueueTime { monotonic: self.monotonic.saturating_sub(span), stamp: self.stamp.before(span) }
     }
 }
 

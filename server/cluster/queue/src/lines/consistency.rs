@@ -15,20 +15,17 @@ impl Lines {
                 state.emptied_sequence.is_some(),
                 "{line:?} has a stale `emptied_sequence` mark"
             );
-            pending_checks
-                .extend(state.pending_check.map(|urgency| (urgency, PendingCheck::Line(line.clone()))));
-            timers.extend(state.due.map(|due| (due, line.clone())));
+            if let NextCheck::Pending(urgency) = state.next_check {
+                pending_checks.insert((urgency, PendingCheck::Line(line.clone())));
+            }
+            timers.extend(state.next_check.timer().map(|due| (due, line.clone())));
             empty_lines.extend(state.emptied_sequence.map(|sequence| (sequence, line.clone())));
             let next = self.next(line).map(|next| next.arrival);
             // Check that no wake-up is lost: a line's next request must be scheduled for a check, or already known to be blocked.
             let is_known_blocked = state.known_blocked == next;
             assert!(
-                state.queue.is_empty() || state.pending_check.is_some() || is_known_blocked,
+                state.queue.is_empty() || state.next_check.is_pending() || is_known_blocked,
                 "{line:?} has a request that will never be checked"
-            );
-            assert!(
-                state.pending_check.is_none() || state.due.is_none(),
-                "{line:?} has both a pending check and a timer"
             );
         }
         let line_checks =
@@ -50,7 +47,7 @@ impl Lines {
 
     pub fn new_flows(&self) -> BTreeMap<FlowId, Arrival> {
         let mut flows = BTreeMap::new();
-        for ((_, arrival), check) in &self.pending_checks {
+        for (Urgency { arrival, .. }, check) in &self.pending_checks {
             if let PendingCheck::NewFlow(flow) = check {
                 flows.insert(*flow, *arrival);
             }
@@ -61,7 +58,7 @@ impl Lines {
     /// The flows (groups of similar requests) that are scheduled for an extra check against the limits, each with its first
     /// request.
     pub fn rechecks(&self) -> impl Iterator<Item = (FlowId, Arrival)> {
-        self.pending_checks.iter().filter_map(|((_, arrival), check)| match check {
+        self.pending_checks.iter().filter_map(|(Urgency { arrival, .. }, check)| match check {
             PendingCheck::Recheck(flow) => Some((*flow, *arrival)),
             PendingCheck::NewFlow(_) | PendingCheck::Line(_) => None,
         })

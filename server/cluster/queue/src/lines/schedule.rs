@@ -8,7 +8,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use tollgate_limiter::{CallScope, ClusterTime, Label, Line, Nanos};
 
-use super::{Lines, PendingCheck};
+use super::{Lines, NextCheck, PendingCheck};
 use crate::QueueTime;
 
 impl Lines {
@@ -18,17 +18,18 @@ impl Lines {
         let next = self.next(line).map(|next| next.arrival);
         let Some(state) = self.lines.get_mut(line) else { return };
         state.known_blocked = next;
-        if let Some(urgency) = state.pending_check.take() {
-            self.pending_checks.remove(&(urgency, PendingCheck::Line(line.clone())));
-        }
-        self.set_due(line, frees_in.map(|span| self.now.stamp.after(span).cluster));
+        let next_check = match frees_in {
+            Some(span) => NextCheck::At(self.now.stamp.after(span).cluster),
+            None => NextCheck::Unscheduled,
+        };
+        self.set_next_check(line, next_check);
         self.set_ageing_timer(line);
         self.weaken_reservation_if_overtaken(line);
     }
 
     /// The time until the next request of this wait line is due to be checked against the limits again.
     pub fn due_in(&self, line: &Line) -> Option<Nanos> {
-        let due = self.lines.get(line)?.due?;
+        let due = self.lines.get(line)?.next_check.timer()?;
         Some(due.since(self.now.stamp.cluster))
     }
 
@@ -38,7 +39,7 @@ impl Lines {
     }
 
     /// For every wait line whose timer has expired by `now`, schedules a check of whether its next request can be granted.
-    pub fn wake_due(&mut self, now: QueueTime) {
+    pub fn schedule_due(&mut self, now: QueueTime) {
         self.now = now;
         while let Some((due, line)) = self.timers.first()
             && *due <= self.now.stamp.cluster
@@ -51,18 +52,13 @@ impl Lines {
 
     /// Schedules a check of whether the next request in the wait line `line` can be granted. Also schedules the lines in which
     /// individual budgets wait for the same limit or pause. The `budget` field of `line` must be `None`.
-    pub fn wake(&mut self, line: &Line) {
-        // The budgets' lines sort directly after the line without a budget.
-        let following = self.lines.range(line.clone()..).map(|(other, _)| other);
-        let related: Vec<_> =
-            following.take_while(|other| have_same_obstacle(line, other)).cloned().collect();
-        for line in &related {
-            self.schedule_check(line);
-        }
+    pub fn schedule_with_budget_lines(&mut self, line: &Line) {
+        self.schedule_check(line);
+        self.schedule_budget_lines(line);
     }
 
     /// For every wait line, schedules a check of whether its next request can be granted.
-    pub fn wake_all(&mut self) {
+    pub fn schedule_all(&mut self) {
         let lines: Vec<_> = self.lines.keys().cloned().collect();
         for line in &lines {
             self.schedule_check(line);
@@ -75,7 +71,8 @@ impl Lines {
         self.weaken_reservation_if_overtaken(line);
         let next = self.next(line).map(|next| next.arrival);
         let Some(state) = self.lines.get(line) else { return };
-        let is_known_blocked = state.pending_check.is_none() && next.is_some() && next == state.known_blocked;
+        let is_known_blocked =
+            !state.next_check.is_pending() && next.is_some() && next == state.known_blocked;
         if is_known_blocked {
             self.set_ageing_timer(line);
         } else {
@@ -84,7 +81,7 @@ impl Lines {
     }
 
     /// Sets the wait line's timer to the moment when its oldest request will have waited for the `ageing` time, if that request
-    /// then moves to the front.
+    /// then moves to the front. The line must have no pending check.
     fn set_ageing_timer(&mut self, line: &Line) {
         let Some(state) = self.lines.get(line) else { return };
         let Some(oldest_arrived_at) = state.queue.next_arrival_to_age(self.aged_cutoff) else { return };
@@ -92,20 +89,36 @@ impl Lines {
         let ages_in =
             Nanos(u64::try_from(oldest_arrived_at.0.saturating_sub(self.aged_cutoff.0)).unwrap_or(0));
         let ages_at = self.now.stamp.after(ages_in).cluster;
-        if state.due.is_none_or(|due| ages_at < due) {
-            self.set_due(line, Some(ages_at));
+        if state.next_check.timer().is_none_or(|due| ages_at < due) {
+            self.set_next_check(line, NextCheck::At(ages_at));
         }
     }
 
-    /// Sets the wait line's timer, or cancels it if `due` is `None`.
-    fn set_due(&mut self, line: &Line, due: Option<ClusterTime>) {
+    /// Replaces the wait line's next check, and updates the indexes `pending_checks` and `timers`.
+    fn set_next_check(&mut self, line: &Line, next_check: NextCheck) {
         let Some(state) = self.lines.get_mut(line) else { return };
-        if let Some(old_due) = std::mem::replace(&mut state.due, due) {
-            self.timers.remove(&(old_due, line.clone()));
+        if state.next_check == next_check {
+            return;
         }
-        if let Some(due) = due {
-            self.timers.insert((due, line.clone()));
+        match state.next_check {
+            NextCheck::Unscheduled => {}
+            NextCheck::Pending(urgency) => {
+                self.pending_checks.remove(&(urgency, PendingCheck::Line(line.clone())));
+            }
+            NextCheck::At(due) => {
+                self.timers.remove(&(due, line.clone()));
+            }
         }
+        match next_check {
+            NextCheck::Unscheduled => {}
+            NextCheck::Pending(urgency) => {
+                self.pending_checks.insert((urgency, PendingCheck::Line(line.clone())));
+            }
+            NextCheck::At(due) => {
+                self.timers.insert((due, line.clone()));
+            }
+        }
+        state.next_check = next_check;
     }
 
     /// Schedules checks of the other wait lines that a change in `line` may unblock:
@@ -117,7 +130,7 @@ impl Lines {
             self.schedule_budget_lines(line);
         }
         if let Some(any_key_line) = any_key_line_of(line) {
-            self.wake(&any_key_line);
+            self.schedule_with_budget_lines(&any_key_line);
         }
     }
 
@@ -134,19 +147,11 @@ impl Lines {
     /// Schedules a check of whether the wait line's next request can be granted, ordered by that request's priority and arrival.
     /// Cancels the check if the line is empty.
     pub fn schedule_check(&mut self, line: &Line) {
-        let urgency = self.next(line).map(|next| next.urgency());
-        self.set_due(line, None);
-        let Some(state) = self.lines.get_mut(line) else { return };
-        if state.pending_check == urgency {
-            return;
-        }
-        if let Some(old_urgency) = state.pending_check {
-            self.pending_checks.remove(&(old_urgency, PendingCheck::Line(line.clone())));
-        }
-        if let Some(urgency) = urgency {
-            self.pending_checks.insert((urgency, PendingCheck::Line(line.clone())));
-        }
-        state.pending_check = urgency;
+        let next_check = match self.next(line) {
+            Some(next) => NextCheck::Pending(next.urgency()),
+            None => NextCheck::Unscheduled,
+        };
+        self.set_next_check(line, next_check);
     }
 }
 

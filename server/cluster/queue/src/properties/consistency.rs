@@ -30,7 +30,7 @@ impl<C> WaitingQueue<C> {
         for (name, resource_queue) in &self.resource_queues {
             resource_queue.check();
             assert!(!resource_queue.is_empty(), "the empty queue of {name} was not dropped");
-            assert_eq!(resource_queue.scheduled, resource_queue.next_due());
+            assert_eq!(resource_queue.timer, resource_queue.next_due());
             assert_eq!(
                 self.ready.contains(name),
                 resource_queue.has_work(),

@@ -6,6 +6,7 @@ use tollgate_limiter::{CallScope, Label, Line, Passage, Priority, seeded_bug};
 
 use crate::{
     arrival::Arrival,
+    fair::Seniority,
     flow::{FlowId, FlowKey},
     line::{Contender, NextWaiter},
 };
@@ -30,15 +31,18 @@ impl Candidate {
             flow: self.flow,
             key: &self.key,
             arrival: self.arrival,
-            is_new: self.current_line.is_none(),
+            seniority: if self.current_line.is_none() { Seniority::Newcomer } else { Seniority::HasWaited },
         }
     }
 
     /// Returns the data needed to rank this request against the requests that wait in `line`. If `line` belongs to one key but
     /// the request accepts any key, the request has never waited there, so it is ranked as a new arrival.
     pub(super) fn as_contender_in(&self, line: &Line, passages: &[Passage]) -> Contender<'_> {
-        let is_new = self.current_line.is_none() || self.any_key_line_for(line, passages).is_some();
-        Contender { is_new, ..self.as_contender() }
+        let mut contender = self.as_contender();
+        if self.current_line.is_some() && self.any_key_line_for(line, passages).is_some() {
+            contender.seniority = Seniority::Newcomer;
+        }
+        contender
     }
 
     /// If `line` is the wait line of a specific key but the request accepts any key, returns the corresponding line for any key.

@@ -1,6 +1,6 @@
 //! Invariants of the queue of one resource.
 
-use super::*;
+use super::{blocking::RECHECK_AFTER, *};
 
 impl ResourceQueue {
     /// Rebuilds each index from the flows (groups of similar requests), and asserts that it equals the stored index.
@@ -49,7 +49,8 @@ impl ResourceQueue {
     /// Whether the queue polls this request at short intervals. It does so for a request that can become grantable through the
     /// passing of time alone, because it accepts any key or is throttled.
     pub fn is_checked_soon(&self, candidate: &Candidate) -> bool {
-        let (line, due) = self.line_of(candidate.flow);
+        let line = self.line_of(candidate.flow);
+        let due = self.next_check_in(candidate.flow);
         let accepts_any_key = !candidate.key.blocking_key.pins_key();
         let is_throttled = matches!(line, Some(Line::Throttled { .. }));
         (accepts_any_key || is_throttled) && due.is_some_and(|due| due <= RECHECK_AFTER)

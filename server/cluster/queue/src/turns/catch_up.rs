@@ -6,10 +6,8 @@
 
 use tollgate_limiter::{ClusterTime, Limiter, ResourceName};
 
-use super::{
-    super::{QueueTime, Turn, WaitingQueue},
-    TurnRound,
-};
+use super::round::TurnRound;
+use crate::{QueueTime, Turn, WaitingQueue};
 
 impl<C> WaitingQueue<C> {
     /// Returns backdated grants for requests that could have been granted between `since` and `now`, sorted by time. Only

@@ -1,0 +1,96 @@
+//! Ends the wait of requests that get no permit, for example because they have timed out, and builds their responses.
+
+use tollgate_limiter::{CommandOutcome, CommandResult, Denial, Line, Nanos, ResourceName};
+
+use super::round::TurnRound;
+use crate::{Turn, WaiterId, WaitingQueue};
+
+/// The maximum number of timed-out requests that one run of `take_turns` answers.
+const TIMEOUTS_MAX: usize = 1_024;
+
+/// The minimum `retry_after` of a denial that is caused only by other waiters.
+const RETRY_AFTER_MIN: Nanos = Nanos::from_millis(1);
+
+impl<C> WaitingQueue<C> {
+    /// Answers the requests with a maximum wait of zero, once each of their resources has had one chance to grant them.
+    pub(super) fn answer_zero_wait(&mut self, resource: &ResourceName, round: &mut TurnRound<C>) {
+        let Some(resource_queue) = self.resource_queues.get_mut(resource) else { return };
+        for id in std::mem::take(&mut resource_queue.zero_wait) {
+            let Some(queued) = self.waiters.get(&id) else { continue };
+            let acquire = &queued.waiter.acquire;
+            let has_another_chance = acquire
+                .resources()
+                .filter_map(|name| self.resource_queues.get(name))
+                .any(|queue| queue.zero_wait.contains(&id));
+            if !has_another_chance {
+                self.deny(id, round);
+            }
+        }
+    }
+
+    pub(super) fn answer_timed_out(&mut self, round: &mut TurnRound<C>) {
+        for _ in 0..TIMEOUTS_MAX {
+            let Some(&(deadline, id)) = self.deadlines.first() else { return };
+            if deadline > round.now.monotonic {
+                return;
+            }
+            self.deny(id, round);
+        }
+    }
+
+    /// Removes a request from the queue, and answers it with the reason why it cannot be granted now.
+    pub(super) fn deny(&mut self, id: WaiterId, round: &mut TurnRound<C>) {
+        let answer = self.final_answer(id, round);
+        self.end_without_permit(id, answer, round);
+    }
+
+    /// The response for a waiter whose wait is over: the limiter's denial or error, or `OthersWait` if only other waiters block
+    /// it.
+    fn final_answer(&self, id: WaiterId, round: &TurnRound<C>) -> CommandResult {
+        let Some(queued) = self.waiters.get(&id) else {
+            return Ok(CommandOutcome::Denied(Denial::others_wait(None, RETRY_AFTER_MIN)));
+        };
+        let acquire = &queued.waiter.acquire;
+        if let Some(refusal) = round.limiter.refusal(round.now.stamp, acquire) {
+            return refusal;
+        }
+
+        // Only other waiters block the request. Name the resource whose line is checked again first.
+        let mut soonest: Option<Denial> = None;
+        for (alternative, flow) in acquire.choices().zip(&queued.flows) {
+            let Some(choice) = acquire.choice(alternative) else { continue };
+            let Some(resource_queue) = self.resource_queues.get(&choice.resource) else { continue };
+            let line = resource_queue.line_of(*flow);
+            let due_in = resource_queue.next_check_in(*flow);
+            let denial = Denial { alternative, ..others_wait(line, due_in) };
+            if soonest.as_ref().is_none_or(|soonest| denial.retry_after < soonest.retry_after) {
+                soonest = Some(denial);
+            }
+        }
+        Ok(CommandOutcome::Denied(soonest.unwrap_or_else(|| Denial::others_wait(None, RETRY_AFTER_MIN))))
+    }
+
+    /// Removes a request from the queue without a permit, and adds its response to the round's results.
+    pub(super) fn end_without_permit(
+        &mut self,
+        id: WaiterId,
+        answer: CommandResult,
+        round: &mut TurnRound<C>,
+    ) {
+        round.count_check();
+        if let Some(queued) = self.remove(id) {
+            let waited = queued.arrived_at.waited(round.now);
+            round.turns.push(Turn::Refuse { waiter: queued.waiter, answer, waited });
+        }
+    }
+}
+
+/// Builds the denial for a request that only other waiters block. The client should retry when `line` is checked next, in
+/// `due_in`.
+fn others_wait(line: Option<&Line>, due_in: Option<Nanos>) -> Denial {
+    let limit = line.and_then(|line| match line {
+        Line::Limit { limit, .. } => Some(limit.clone()),
+        Line::Gate { .. } | Line::Throttled { .. } | Line::Call { .. } | Line::Retry { .. } => None,
+    });
+    Denial::others_wait(limit, due_in.unwrap_or(Nanos::ZERO).max(RETRY_AFTER_MIN))
+}
