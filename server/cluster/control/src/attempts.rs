@@ -160,7 +160,7 @@ impl Attempts {
         self.0[position].state = State::Served;
     }
 
-    pub fn mark_inconclusive(&mut self, position: usize) {
+    pub fn mark_ignored(&mut self, position: usize) {
         self.0[position].state = State::Ignored;
     }
 
@@ -171,26 +171,19 @@ impl Attempts {
         }
     }
 
-    /// Records a failure, and returns whether it is evidence about other calls. The vendor's `Retry-After` is stored only if
-    /// `waits_are_shared`, which means that it also applies to other calls of the endpoint.
-    pub fn mark_failed(&mut self, failed: &FailedAttempt, waits_are_shared: bool) -> bool {
-        if self.is_call_at_fault(failed) {
-            self.0[failed.position].state = State::Ignored;
-            return false;
-        }
-        let wait = if waits_are_shared { failed.failure.wait } else { None };
+    /// Records a failure. `shared_wait` is the vendor's `Retry-After`, if that also applies to other calls of the endpoint.
+    pub fn mark_failed(&mut self, failed: &FailedAttempt, shared_wait: Option<Nanos>) {
         self.0[failed.position].state = State::Failed(Failure {
             kind: failed.failure.kind,
             call: failed.failure.call_id,
-            wait_until: wait.map(|wait| failed.now + wait),
+            wait_until: shared_wait.map(|wait| failed.now + wait),
             is_endpoint_only: false,
         });
-        true
     }
 
     /// Whether the call itself seems to be at fault: an earlier attempt of it failed between two accepted calls of the same
     /// endpoint.
-    fn is_call_at_fault(&self, failed: &FailedAttempt) -> bool {
+    pub fn is_call_at_fault(&self, failed: &FailedAttempt) -> bool {
         let Some(call) = failed.failure.call_id else { return false };
         let evidence = self.evidence(&failed.endpoint, failed);
         evidence.attempts[..evidence.failed_index].windows(3).any(|window| {

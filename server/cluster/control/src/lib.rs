@@ -8,18 +8,20 @@
 //! `docs/internals/controller.md` states its rules on one page. Each file has one of them:
 //!
 //! * `attempts.rs`: records the recent call attempts on which the other rules base their decisions.
-//! * `pauses.rs`: pauses calls that all fail, until a trial call succeeds.
+//! * `streak.rs`, `pauses.rs`: pause calls that all fail, until a trial call succeeds.
 //! * `own_waits.rs`: detects endpoints whose `Retry-After` should delay only the refused call.
 //! * `refusal_burst.rs`, `slowdowns.rs`: lower the rate or the slots after two bursts of refusals.
-//! * `allowance.rs`: computes how far the rate or the slots fall, and how they rise again.
+//! * `measurement.rs`, `allowance.rs`: compute how far the rate or the slots fall, and how they rise again.
 
 mod allowance;
 mod attempts;
+mod measurement;
 mod own_waits;
 mod pauses;
 mod refusal_burst;
 mod resource;
 mod slowdowns;
+mod streak;
 
 use std::{collections::BTreeMap, ops::Bound};
 

@@ -48,9 +48,9 @@ impl OwnWaits {
         self.findings.retain(|_, until| now < *until);
     }
 
-    /// Whether the endpoint's waits are known to apply only to the refused call.
-    pub fn delays_only_refused_call(&self, endpoint: &CallScope) -> bool {
-        self.findings.contains_key(endpoint)
+    /// The wait that the vendor has stated, unless the endpoint's waits are known to apply only to the refused call.
+    pub fn shared_wait(&self, failed: &FailedAttempt) -> Option<Nanos> {
+        if self.findings.contains_key(&failed.endpoint) { None } else { failed.failure.wait }
     }
 
     /// Starts to watch the wait that the vendor has stated for a failed attempt.

@@ -1,7 +1,8 @@
 //! Pauses calls that all fail. Single trial calls, the *probes*, then test the vendor, and the first success ends the pause.
 //!
-//! A *streak* is a run of consecutive failed attempts. It pauses one endpoint, or the failure's whole *group*, which is usually
-//! all calls with the same API key. A *stated wait* is a delay that the vendor asks for, as in `Retry-After`.
+//! For example, three different calls to `/search` get a 429 in a row. This streak pauses `/search` until the vendor's
+//! `Retry-After` is over, or else for up to 5 s. If the streak spans three endpoints, it pauses their whole group, which is
+//! usually all calls with the same API key.
 //!
 //! An endpoint is *broken* if it fails while other endpoints work, and no rate limit explains that. Its pause delays only
 //! retries.
@@ -11,12 +12,13 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    CallFailure, CallScope, ClusterTime, FailureKind, Nanos, Observed, ProbedPause, Restriction, seeded_bug,
+    CallFailure, CallScope, ClusterTime, FailureKind, Nanos, ProbedPause, Restriction, seeded_bug,
 };
 
 use crate::{
     GROUPS_MAX, RestrictionChange,
-    attempts::{Attempt, Attempts, DistinctCalls, Evidence, FailedAttempt, has_endpoints_at_least},
+    attempts::{Attempt, Attempts, Evidence, FailedAttempt},
+    streak::Streak,
 };
 
 /// This many different calls must fail in a row to pause their endpoint, and this many endpoints to pause their whole group.
@@ -43,6 +45,15 @@ struct ActivePause {
     pause: ProbedPause,
     /// When the pause expires, unless another failure renews it.
     until: ClusterTime,
+}
+
+/// Which calls a failure says something about.
+#[derive(Clone, Copy, PartialEq)]
+pub enum FailureExtent {
+    /// The endpoint keeps failing, while the vendor has accepted calls to other endpoints.
+    EndpointOnly,
+    /// The failure may concern other endpoints too.
+    Unknown,
 }
 
 impl Pauses {
@@ -73,8 +84,7 @@ impl Pauses {
         }
     }
 
-    /// Begins or renews a pause if the failure is part of a streak. Returns whether only this endpoint fails: the vendor has
-    /// accepted calls to other endpoints since the streak began.
+    /// Begins or renews a pause if the failure is part of a streak.
     ///
     /// `has_lower_limit` means that the call's rate or slots are already reduced. A 503 then counts as a rate limit refusal.
     pub fn on_failure(
@@ -83,24 +93,25 @@ impl Pauses {
         failed: &FailedAttempt,
         has_lower_limit: bool,
         changes: &mut Vec<RestrictionChange>,
-    ) -> bool {
+    ) -> FailureExtent {
         let FailedAttempt { failure, now, .. } = *failed;
         let (calls, evidence) = choose_scope(attempts, failed);
-        let streak = find_streak(&evidence);
-        if count_distinct_calls(streak) < STREAK_MIN {
-            return false;
+        let streak = Streak::find(&evidence);
+        if streak.count_distinct_calls() < STREAK_MIN {
+            return FailureExtent::Unknown;
         }
 
-        let first_granted_at = streak[0].granted_at;
+        let first_granted_at = streak.start();
         let is_endpoint_only =
             has_other_endpoint_succeeded(attempts, &evidence, &failure.group, calls, first_granted_at);
+        let extent = if is_endpoint_only { FailureExtent::EndpointOnly } else { FailureExtent::Unknown };
         let is_rate_limited = is_rate_limit_refusal(failure, has_lower_limit);
         let may_be_broken = is_endpoint_only && looks_broken(failure, is_rate_limited, streak, &evidence);
         // Pause only for a stated wait, a refusal or a broken endpoint. Other errors are left to the circuit breaker.
-        let stated_wait_end = earliest_wait_end(streak).filter(|until| now < *until);
+        let stated_wait_end = streak.earliest_wait_end().filter(|until| now < *until);
         let needs_pause = stated_wait_end.is_some() || is_rate_limited || may_be_broken;
         if !needs_pause {
-            return is_endpoint_only;
+            return extent;
         }
 
         // Take the streak's start from the existing pause, if any, because a busy resource soon evicts the streak's first
@@ -111,15 +122,15 @@ impl Pauses {
             now.since(began).clamp(PROBE_DELAY_MIN, PROBE_DELAY_MAX).min(failure.feedback.longest_wait);
         let probe_at = stated_wait_end.unwrap_or(now + probe_delay);
         // Do not treat an endpoint that states a wait as broken, unless it has kept failing after an earlier wait was over.
-        let is_broken = may_be_broken && (stated_wait_end.is_none() || has_outlasted_a_wait(streak));
+        let is_broken = may_be_broken && (stated_wait_end.is_none() || streak.has_outlasted_a_wait());
 
         // Space the probes by how long the failed attempt took.
         let took = now.since(evidence.failed_attempt().granted_at);
         let probe_gap = (took + took).clamp(PROBE_GAP_MIN, PROBE_GAP_MAX);
-        let observed = Observed { failed: streak.len() as u32, calls: streak.len() as u32, at: now };
+        let observed = streak.observed(now);
         let pause = ProbedPause { probe_at, probe_gap, is_broken, observed, began };
         self.store(calls, pause, changes);
-        is_endpoint_only
+        extent
     }
 
     /// Stores the pause and appends it to `changes`, unless too many other groups are paused already.
@@ -142,23 +153,18 @@ fn choose_scope<'a>(attempts: &'a Attempts, failed: &'a FailedAttempt) -> (&'a C
     let group = &failed.failure.group;
     let evidence = attempts.evidence(group, failed);
     let endpoints_needed = if seeded_bug!("one-endpoint-pauses-the-key") { 1 } else { STREAK_MIN };
-    if has_endpoints_at_least(find_streak(&evidence).iter().copied(), endpoints_needed) {
+    if Streak::find(&evidence).has_endpoints_at_least(endpoints_needed) {
         return (group, evidence);
     }
     (&failed.endpoint, attempts.evidence(&failed.endpoint, failed))
 }
 
 /// Whether the streak suggests a broken endpoint, given that other endpoints work.
-fn looks_broken(
-    failure: &CallFailure,
-    is_rate_limited: bool,
-    streak: &[&Attempt],
-    evidence: &Evidence,
-) -> bool {
+fn looks_broken(failure: &CallFailure, is_rate_limited: bool, streak: Streak, evidence: &Evidence) -> bool {
     match failure.kind {
         // Require that every recorded attempt has failed, because an endpoint that is only rate limited would serve some
         // calls.
-        FailureKind::Refused => is_rate_limited && streak.len() == evidence.attempts.len(),
+        FailureKind::Refused => is_rate_limited && streak.attempt_count() == evidence.attempts.len(),
         // Without a circuit breaker, the user wants no pause for errors.
         FailureKind::Unavailable | FailureKind::Error => failure.has_breaker,
     }
@@ -184,39 +190,4 @@ fn is_rate_limit_refusal(failure: &CallFailure, has_lower_limit: bool) -> bool {
         FailureKind::Unavailable => has_lower_limit,
         FailureKind::Error => false,
     }
-}
-
-/// The number of different calls that have failed. The retries of a call do not count.
-fn count_distinct_calls(streak: &[&Attempt]) -> usize {
-    let mut seen_calls = DistinctCalls::default();
-    let failures = streak.iter().filter_map(|attempt| attempt.failure());
-    failures.filter(|failure| seen_calls.insert(failure)).count()
-}
-
-/// Takes the most recent stated wait of each endpoint in the streak, and returns the time at which the first of these waits ends.
-/// Returns `None` if any attempt has failed without a wait, because the other waits do not say when that call can succeed.
-fn earliest_wait_end(streak: &[&Attempt]) -> Option<ClusterTime> {
-    let mut by_endpoint = BTreeMap::new();
-    for attempt in streak {
-        by_endpoint.insert(&attempt.endpoint, attempt.failure()?.wait_until?);
-    }
-    by_endpoint.into_values().min()
-}
-
-/// Whether the streak's last attempt was granted after the wait that its first failure had stated.
-fn has_outlasted_a_wait(streak: &[&Attempt]) -> bool {
-    let first_wait = streak[0].failure().and_then(|failure| failure.wait_until);
-    first_wait.is_some_and(|until| until <= streak[streak.len() - 1].granted_at)
-}
-
-/// The failures in a row around the failed attempt. Empty if a later attempt has been served.
-fn find_streak<'a>(evidence: &'a Evidence) -> &'a [&'a Attempt] {
-    // `later` begins with the failed attempt itself.
-    let (earlier, later) = evidence.attempts.split_at(evidence.failed_index);
-    if later.iter().any(|attempt| attempt.is_served()) {
-        return &[];
-    }
-    let before = earlier.iter().rev().take_while(|attempt| attempt.failure().is_some()).count();
-    let after = later.iter().take_while(|attempt| attempt.failure().is_some()).count();
-    &evidence.attempts[evidence.failed_index - before..evidence.failed_index + after]
 }

@@ -9,7 +9,7 @@ use crate::{
     RestrictionChange,
     attempts::{Attempts, FailedAttempt, RETENTION},
     own_waits::OwnWaits,
-    pauses::Pauses,
+    pauses::{FailureExtent, Pauses},
     slowdowns::Slowdowns,
 };
 
@@ -70,7 +70,7 @@ impl ResourceController {
         let mut changes = Vec::new();
         match &event.kind {
             CallEventKind::Granted => self.slowdowns.on_grant(self.attempts.get(position), now, &mut changes),
-            CallEventKind::Inconclusive => self.attempts.mark_inconclusive(position),
+            CallEventKind::Inconclusive => self.attempts.mark_ignored(position),
             CallEventKind::Served => {
                 self.attempts.mark_served(position);
                 self.pauses.on_success(self.attempts.get(position), now, &mut changes);
@@ -96,16 +96,15 @@ impl ResourceController {
             CallScope { operation: self.attempts.get(position).endpoint.clone(), ..failure.group.clone() };
         let failed = FailedAttempt { position, failure, endpoint, now };
         self.own_waits.on_failure(&failed);
-        let waits_are_shared = !self.own_waits.delays_only_refused_call(&failed.endpoint);
         // Stop if this call keeps failing while others succeed, because it then says nothing about the vendor.
-        let concerns_other_calls = self.attempts.mark_failed(&failed, waits_are_shared);
-        if !concerns_other_calls {
+        if self.attempts.is_call_at_fault(&failed) {
+            self.attempts.mark_ignored(position);
             return;
         }
+        self.attempts.mark_failed(&failed, self.own_waits.shared_wait(&failed));
         let has_lower_limit = self.slowdowns.has_allowance_for(self.attempts.get(position));
-        let only_this_endpoint_fails =
-            self.pauses.on_failure(&self.attempts, &failed, has_lower_limit, changes);
-        if only_this_endpoint_fails {
+        let extent = self.pauses.on_failure(&self.attempts, &failed, has_lower_limit, changes);
+        if extent == FailureExtent::EndpointOnly {
             // This keeps `slowdowns` from slowing the other endpoints.
             self.attempts.mark_endpoint_only(position);
         }

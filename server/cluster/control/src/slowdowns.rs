@@ -14,8 +14,9 @@ use tollgate_limiter::{CallScope, ClusterTime, FailureKind, Restriction, seeded_
 
 use crate::{
     GROUPS_MAX, RestrictionChange,
-    allowance::{Allowance, Measurement, Unit},
+    allowance::Allowance,
     attempts::{Attempt, Attempts, Evidence, FailedAttempt, RETENTION, has_endpoints_at_least},
+    measurement::{Measurement, Unit},
     refusal_burst::{BURST_ATTEMPTS_MAX, RefusalBurst},
 };
 
@@ -93,7 +94,7 @@ impl Slowdowns {
         }
         let group = &failure.group;
         let allowance = self.0.get(group).and_then(|slowdown| slowdown.allowance.as_ref());
-        let unit = Unit::suspected(failure, allowance);
+        let unit = Unit::suspected(failure, allowance.map(Allowance::unit));
         // Try the whole group first, unless the failure is already known to concern only its own endpoint.
         let is_endpoint_only =
             attempts.get(failed.position).failure().is_some_and(|failure| failure.is_endpoint_only);
