@@ -19,8 +19,8 @@ pub trait Stats: Default {
     /// The maximum number of named entries.
     const NAMED_MAX: usize;
 
-    /// The activity in the last week. The entries with the lowest weight are evicted first.
-    fn weight(&self, now: ClusterTime) -> u64;
+    /// The activity in the last week. The least active entries are evicted first.
+    fn activity(&self, now: ClusterTime) -> u64;
 
     /// Adds the figures of another entry.
     fn merge(&mut self, other: &Self, now: ClusterTime);
@@ -109,11 +109,11 @@ impl<N: Clone + Ord, S: Stats> Busiest<N, S> {
 
     fn evict_least_active(&mut self, now: ClusterTime) {
         self.evicted_at = now;
-        let by_weight = self.named.iter().map(|(name, stats)| (stats.weight(now), name.clone()));
-        let mut by_weight: Vec<_> = by_weight.collect();
-        by_weight.sort_unstable();
-        by_weight.truncate(S::NAMED_MAX.div_ceil(4));
-        for (_, name) in by_weight {
+        let by_activity = self.named.iter().map(|(name, stats)| (stats.activity(now), name.clone()));
+        let mut by_activity: Vec<_> = by_activity.collect();
+        by_activity.sort_unstable();
+        by_activity.truncate(S::NAMED_MAX.div_ceil(4));
+        for (_, name) in by_activity {
             if let Some(stats) = self.named.remove(&name) {
                 self.others.merge(&stats, now);
             }

@@ -160,8 +160,8 @@ impl ResourceHistory {
 impl Stats for ResourceHistory {
     const NAMED_MAX: usize = 128;
 
-    fn weight(&self, now: ClusterTime) -> u64 {
-        self.calls.weight(now).saturating_add(self.waiting.weight(now))
+    fn activity(&self, now: ClusterTime) -> u64 {
+        self.calls.activity(now).saturating_add(self.waiting.activity(now))
     }
 
     fn merge(&mut self, other: &ResourceHistory, now: ClusterTime) {

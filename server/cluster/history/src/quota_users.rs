@@ -48,8 +48,8 @@ impl QuotaUsers {
 impl Stats for Users {
     const NAMED_MAX: usize = 128;
 
-    fn weight(&self, now: ClusterTime) -> u64 {
-        self.0.iter().map(|(_, series)| series.weight(now)).fold(0, u64::saturating_add)
+    fn activity(&self, now: ClusterTime) -> u64 {
+        self.0.iter().map(|(_, series)| series.activity(now)).fold(0, u64::saturating_add)
     }
 
     /// Discards an evicted quota's counts instead of merging them, because different quotas have different units.

@@ -24,12 +24,29 @@ const PENDING_REJECTIONS_MAX: usize = 1_000;
 type FailuresByCause = BTreeMap<String, u64>;
 
 /// A ring buffer with the failures of the last [`STEPS`] time steps.
-type Ring = [StepCount; STEPS as usize];
+#[derive(Debug, Default)]
+struct Ring([StepCount; STEPS as usize]);
 
 #[derive(Debug, Default)]
 struct StepCount {
     step: u64,
     count: u64,
+}
+
+impl Ring {
+    fn add_one(&mut self, step: u64) {
+        let slot = &mut self.0[(step % STEPS) as usize];
+        // Reuse a slot that still holds the count of an earlier round of the ring.
+        if slot.step != step {
+            *slot = StepCount { step, count: 0 };
+        }
+        slot.count += 1;
+    }
+
+    /// The number of failures in the five minutes that end with `current_step`.
+    fn recent_total(&self, current_step: u64) -> u64 {
+        self.0.iter().filter(|slot| slot.step + STEPS > current_step).map(|slot| slot.count).sum()
+    }
 }
 
 /// The calls that failed because of the vendor, the network or the credential, by resource.
@@ -107,7 +124,7 @@ impl RecentFailures {
     /// Removes the causes and the resources that have no recent failures at `step`.
     fn forget_old_failures(&mut self, step: u64) {
         self.by_resource.retain(|_, by_cause| {
-            by_cause.retain(|_, ring| recent_total(ring, step) > 0);
+            by_cause.retain(|_, ring| ring.recent_total(step) > 0);
             !by_cause.is_empty()
         });
         self.served_since_failure.retain(|name| self.by_resource.contains_key(name));
@@ -117,12 +134,7 @@ impl RecentFailures {
         self.served_since_failure.remove(resource);
         let step = Period::Hour.step_at(now);
         let ring = self.by_resource.entry(resource.clone()).or_default().entry(cause).or_default();
-        let slot = &mut ring[(step % STEPS) as usize];
-        // Reuse a slot that still holds the count of an earlier round of the ring.
-        if slot.step != step {
-            *slot = StepCount { step, count: 0 };
-        }
-        slot.count += 1;
+        ring.add_one(step);
     }
 
     /// The failures of a resource in the last five minutes, by cause.
@@ -134,7 +146,7 @@ impl RecentFailures {
         let counted = self.by_resource.get(name).into_iter().flatten();
         let mut failures = FailuresByCause::new();
         for (cause, ring) in counted {
-            *failures.entry(cause.to_string()).or_default() += recent_total(ring, step);
+            *failures.entry(cause.to_string()).or_default() += ring.recent_total(step);
         }
 
         let in_history = recent_total_in_history(history, name, now);
@@ -148,7 +160,7 @@ impl RecentFailures {
     pub fn rejected(&self, name: &ResourceName, now: ClusterTime) -> u64 {
         let counted = self.by_resource.get(name).into_iter().flatten();
         let rejected = counted.filter(|(cause, _)| matches!(cause, FailureCause::Credential(_)));
-        rejected.map(|(_, ring)| recent_total(ring, Period::Hour.step_at(now))).sum()
+        rejected.map(|(_, ring)| ring.recent_total(Period::Hour.step_at(now))).sum()
     }
 
     /// The failures of all resources that have any.
@@ -161,10 +173,6 @@ impl RecentFailures {
         let failures = names.map(|name| (name.clone(), self.for_resource(name, history, now)));
         failures.filter(|(_, failures)| !failures.is_empty()).collect()
     }
-}
-
-fn recent_total(ring: &Ring, current_step: u64) -> u64 {
-    ring.iter().filter(|slot| slot.step + STEPS > current_step).map(|slot| slot.count).sum()
 }
 
 /// The recent server errors and timeouts of a resource according to `history`. Zero for a template and its instances, because the

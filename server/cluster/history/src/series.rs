@@ -173,7 +173,7 @@ impl Stats for Series {
     /// The number of consumers of one resource or quota that have their own series.
     const NAMED_MAX: usize = 8;
 
-    fn weight(&self, now: ClusterTime) -> u64 {
+    fn activity(&self, now: ClusterTime) -> u64 {
         self.sum_of_last(Period::Week, Period::Week.points(), now)
     }
 
