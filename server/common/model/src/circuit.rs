@@ -123,7 +123,7 @@ impl CircuitBreaker {
     /// The circuit breaker of each key, unless the resource defines its own per-key breaker. It opens only when the vendor
     /// rejects the key. It rarely allows a test call, because credentials take long to repair and the other keys can serve the
     /// calls.
-    pub const OF_CREDENTIALS: CircuitBreaker = CircuitBreaker {
+    pub const FOR_REJECTED_KEYS: CircuitBreaker = CircuitBreaker {
         scope: Scope::Key,
         consecutive_failures: 1,
         failure_percent: 0,
@@ -174,7 +174,7 @@ impl Resource {
         }
         match defined {
             Some(breaker) if breaker.scope == Scope::Key => Some(breaker),
-            _ => Some(&CircuitBreaker::OF_CREDENTIALS),
+            _ => Some(&CircuitBreaker::FOR_REJECTED_KEYS),
         }
     }
 

@@ -1,16 +1,14 @@
-//! The commands of the limiter.
+//! The commands of the limiter. A new command or field must also be listed in `required_version.rs`.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use minicbor::{Decode, Encode};
 
 use super::{
-    Alternative, Anchor, CallId, CallResult, CoalesceKey, Dimension, InvalidateResults, Label, Limit,
-    LimitKind, Nanos, PauseResource, RefreshClaim, Report, RequestId, Resource, ResourceName, RestorePiece,
-    Restrict, ResumeResource, SetKeyState, TenantChange, Token, TokenId, TokenName, VendorAnswer, WatchCache,
-    WriteReport,
+    Acquire, CallId, CallResult, Dimension, InvalidateResults, Nanos, PauseResource, RefreshClaim, Report,
+    Resource, ResourceName, RestorePiece, Restrict, ResumeResource, SetKeyState, TenantChange, Token,
+    TokenId, TokenName, VendorAnswer, WatchCache, WriteReport,
 };
-use crate::LogVersion;
 
 /// A change of the limiter's state, as stored in the log. It has already passed all validation that does not need the state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -114,55 +112,6 @@ impl Command {
             _ => None,
         }
     }
-
-    /// The lowest log version that a node must support to understand all of this command. List every new command, field or kind
-    /// of limit here.
-    pub fn required_log_version(&self) -> LogVersion {
-        if self.administered_resource().is_some_and(ResourceName::is_template) {
-            self.version_for_fields().max(LogVersion::TEMPLATES)
-        } else {
-            self.version_for_fields()
-        }
-    }
-
-    /// The log version that introduced this command, or the newest feature that its fields use.
-    fn version_for_fields(&self) -> LogVersion {
-        match self {
-            Command::CreateResource(resource, _) => version_for_definition(resource),
-            Command::UpdateResource(update) => version_for_definition(&update.resource),
-            Command::CreateToken(token) if token.team.is_some() => LogVersion::TEAMS,
-            Command::CreateToken(_) | Command::RevokeToken(_) => LogVersion::TOKENS,
-            Command::Release(release) if release.unanswered => LogVersion::UNANSWERED_CALLS_KEEP_SLOTS,
-            Command::Acquire(acquire) if acquire.call_id.is_some() => LogVersion::UNANSWERED_CALLS_KEEP_SLOTS,
-            Command::ClaimRefresh(_) => LogVersion::REFRESHES_ARE_CLAIMED,
-            Command::RecordTenantChange(..) => LogVersion::TENANTS_ARE_AUDITED,
-            Command::Restrict(_) => LogVersion::CONTROLLER_RESTRICTS,
-            Command::MarkSilent(_) | Command::MarkAlive(_) => LogVersion::SLOTS_FOLLOW_SESSIONS,
-            Command::Restore(_) => LogVersion::BACKUPS_ARE_RESTORED,
-            Command::WatchCache(_) | Command::ReportWrite(_) => LogVersion::CACHES_ARE_VALIDATED,
-            _ => LogVersion::FIRST,
-        }
-    }
-}
-
-/// The log version of the newest feature that a definition uses. The checks go from the newest feature to the oldest.
-fn version_for_definition(resource: &Resource) -> LogVersion {
-    let mut concurrency_limits = resource.limits.iter().filter_map(|limit| limit.kind.concurrency());
-    if concurrency_limits.any(|slots| slots.unanswered_hold.is_some()) {
-        return LogVersion::UNANSWERED_CALLS_KEEP_SLOTS;
-    }
-    if resource.limits.iter().any(|limit| limit.renamed_from.is_some()) {
-        return LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE;
-    }
-    if resource.limits.iter().any(is_monthly_or_weekly) {
-        return LogVersion::WINDOWS_FOLLOW_MONTHS;
-    }
-    if resource.known_operations.is_default() { LogVersion::FIRST } else { LogVersion::OPERATIONS_ARE_KNOWN }
-}
-
-fn is_monthly_or_weekly(limit: &Limit) -> bool {
-    let LimitKind::FixedWindow(window) = &limit.kind else { return false };
-    matches!(window.anchor, Anchor::Month(..) | Anchor::Week(..))
 }
 
 impl From<Acquire> for Command {
@@ -194,172 +143,6 @@ impl From<Report> for Command {
         Command::Report(Box::new(report))
     }
 }
-
-/// Request a permit: all limits that apply are debited, or none.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Acquire {
-    /// The resource (vendor account) to call.
-    #[n(0)]
-    pub resource: ResourceName,
-    /// The operation of the call. It selects the limits that apply.
-    #[n(1)]
-    pub operation: Label,
-    /// The cost of the call: 1 to [`MAX_AMOUNT`], or 0 to use the operation's cost from [`Resource::operation_costs`].
-    #[n(2)]
-    pub cost: u64,
-    /// The call's amount in each dimension, such as input tokens. Each is at most [`MAX_AMOUNT`].
-    #[n(3)]
-    pub amounts: BTreeMap<Dimension, u64>,
-    /// The consumer that requests the permit; may be empty.
-    #[n(4)]
-    pub consumer: Label,
-    /// The subject on whose behalf the call is made. May be empty.
-    #[n(5)]
-    pub subject: Label,
-    /// The key (vendor credential) to use. If empty, the limiter picks the key with the most room left in its limits.
-    #[n(6)]
-    pub key: Label,
-    /// The request's priority in the waiting queue.
-    #[n(7)]
-    pub priority: Priority,
-    /// How long the lease lasts; the limit's default if absent.
-    #[n(8)]
-    pub lease: Option<Nanos>,
-    /// An idempotency key, which makes retries of the request safe.
-    #[n(9)]
-    pub request_id: Option<RequestId>,
-    /// Other resources that the request accepts in place of its own, in order of preference; at most [`super::MAX_ALTERNATIVES`].
-    /// An empty list is not encoded, so that the encoding matches that of versions without alternatives.
-    #[cbor(n(10), skip_if = "Vec::is_empty")]
-    pub alternatives: Vec<Alternative>,
-    /// Of several requests with the same coalesce key and resource, one makes the call and the others get its result. Cannot be
-    /// combined with alternatives.
-    #[n(11)]
-    pub coalesce_key: Option<CoalesceKey>,
-    /// The team (group of access tokens) of the token that sent the request. The team owns the permit, and the permit counts
-    /// against the team's quota.
-    #[n(12)]
-    pub team: Option<TokenId>,
-    /// The vendor endpoint that is called. It determines which calls a failure affects, and selects no limits.
-    #[cbor(n(13), default, skip_if = "Label::is_empty")]
-    pub endpoint: Label,
-    /// Which fields a node has filled in from the call's HTTP route, if any.
-    #[n(14)]
-    pub from_route: Option<FromRoute>,
-    /// Identifies the vendor call if this request is for a retry. A retry waits while two earlier attempts still hold slots
-    /// without a response. First attempts, not retries, test whether a paused endpoint works again.
-    #[n(15)]
-    pub call_id: Option<CallId>,
-}
-
-/// Which fields of a request a node has derived from the route of the call, because the client left them empty.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct FromRoute {
-    /// The route set [`Acquire::operation`].
-    #[n(0)]
-    pub operation: bool,
-    /// The route set [`Acquire::cost`].
-    #[n(1)]
-    pub cost: bool,
-    /// The route set [`Acquire::amounts`].
-    #[n(2)]
-    pub amounts: bool,
-    /// The route set [`Acquire::subject`].
-    #[n(3)]
-    pub subject: bool,
-    /// Whether the route says that the call may be repeated. The limiter ignores this, and the node adds it to the grant.
-    #[n(4)]
-    pub idempotent: Option<bool>,
-}
-
-impl FromRoute {
-    /// Empties those of the given fields that the route has set.
-    fn clear(self, operation: &mut Label, cost: &mut u64, amounts: &mut BTreeMap<Dimension, u64>) {
-        if self.operation {
-            *operation = Label::default();
-        }
-        if self.cost {
-            *cost = 0;
-        }
-        if self.amounts {
-            amounts.clear();
-        }
-    }
-}
-
-impl Acquire {
-    /// A request for one call of cost 1 to `resource`, with defaults for all other fields.
-    pub fn new(resource: ResourceName) -> Acquire {
-        Acquire {
-            resource,
-            operation: Label::default(),
-            cost: 1,
-            amounts: BTreeMap::new(),
-            consumer: Label::default(),
-            subject: Label::default(),
-            key: Label::default(),
-            priority: Priority::default(),
-            lease: None,
-            request_id: None,
-            alternatives: Vec::new(),
-            coalesce_key: None,
-            team: None,
-            endpoint: Label::default(),
-            from_route: None,
-            call_id: None,
-        }
-    }
-
-    /// The request's own resource, and then its alternatives.
-    pub fn resources(&self) -> impl Iterator<Item = &ResourceName> {
-        std::iter::once(&self.resource).chain(self.alternatives.iter().map(|other| &other.resource))
-    }
-
-    /// The request in a form that does not depend on the node that received it. It lacks the fields that a node has derived from
-    /// the call's route, and the endpoint, which older nodes drop.
-    pub fn as_sent(&self) -> Cow<'_, Acquire> {
-        let Some(derived) = self.from_route else { return self.without_endpoint() };
-        let mut sent = Acquire { endpoint: Label::default(), from_route: None, ..self.clone() };
-        derived.clear(&mut sent.operation, &mut sent.cost, &mut sent.amounts);
-        if derived.subject {
-            sent.subject = Label::default();
-        }
-        for Alternative { operation, cost, amounts, from_route, .. } in &mut sent.alternatives {
-            if let Some(derived) = from_route.take() {
-                derived.clear(operation, cost, amounts);
-            }
-        }
-        Cow::Owned(sent)
-    }
-
-    /// The request without its endpoint, which is how older nodes decode it.
-    pub fn without_endpoint(&self) -> Cow<'_, Acquire> {
-        if self.endpoint.is_empty() {
-            Cow::Borrowed(self)
-        } else {
-            Cow::Owned(Acquire { endpoint: Label::default(), ..self.clone() })
-        }
-    }
-}
-
-/// The priority of a request. Higher priorities are served first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub enum Priority {
-    /// Bulk work.
-    #[n(0)]
-    Low,
-    /// The default.
-    #[default]
-    #[n(1)]
-    Medium,
-    /// Interactive work.
-    #[n(2)]
-    High,
-}
-
-/// The upper bound for the cost and amounts of a request, and for the amount of a limit. It is far above any vendor's numbers,
-/// and far below the point where 128-bit sums of amounts times nanoseconds could overflow.
-pub const MAX_AMOUNT: u64 = 1_000_000_000_000;
 
 /// The sequence number of a permit among all permits that the cluster has granted. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]

@@ -7,6 +7,7 @@
 // `clippy.toml` bans the float types by name. This lint catches floats whose type is inferred.
 #![deny(clippy::float_arithmetic)]
 
+mod acquire;
 mod alternative;
 mod availability;
 pub mod backup;
@@ -21,6 +22,7 @@ mod circuit;
 mod coalesce;
 mod coalesce_key;
 mod command;
+mod command_error;
 mod constructors;
 mod feedback;
 mod founding;
@@ -32,7 +34,9 @@ mod name;
 mod outcome;
 mod plan;
 mod refresh_claim;
+mod report;
 mod request_id;
+mod required_version;
 mod resource;
 mod restore;
 mod restriction;
@@ -47,7 +51,9 @@ mod token;
 mod tokens;
 mod usage;
 mod validate;
+mod vendor_status;
 
+pub use acquire::*;
 pub use alternative::*;
 pub use availability::*;
 pub use budget::*;
@@ -60,6 +66,7 @@ pub use circuit::*;
 pub use coalesce::*;
 pub use coalesce_key::*;
 pub use command::*;
+pub use command_error::*;
 pub use feedback::*;
 pub use founding::*;
 pub use known_operations::*;
@@ -68,6 +75,7 @@ pub use name::*;
 pub use outcome::*;
 pub use plan::*;
 pub use refresh_claim::*;
+pub use report::*;
 pub use request_id::*;
 pub use resource::*;
 pub use restore::*;
@@ -80,6 +88,7 @@ pub use token::*;
 pub use tokens::*;
 pub use usage::*;
 pub use validate::{LEASE_MAX, LEASE_MIN, PERIOD_MAX, PERIOD_MIN};
+pub use vendor_status::*;
 
 /// A node's id. Ids start at 1 and are never reused within a cluster.
 pub type NodeId = u64;

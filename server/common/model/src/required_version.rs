@@ -1,0 +1,54 @@
+//! The log version that a command needs. During an upgrade, the cluster refuses a command until all nodes support its version.
+
+use super::{Anchor, Command, Limit, LimitKind, LogVersion, Resource, ResourceName};
+
+impl Command {
+    /// The lowest log version that a node must support to understand all of this command. List every new command, field or kind
+    /// of limit here.
+    pub fn required_log_version(&self) -> LogVersion {
+        if self.administered_resource().is_some_and(ResourceName::is_template) {
+            self.version_for_fields().max(LogVersion::TEMPLATES)
+        } else {
+            self.version_for_fields()
+        }
+    }
+
+    /// The log version that introduced this command, or the newest feature that its fields use.
+    fn version_for_fields(&self) -> LogVersion {
+        match self {
+            Command::CreateResource(resource, _) => version_for_definition(resource),
+            Command::UpdateResource(update) => version_for_definition(&update.resource),
+            Command::CreateToken(token) if token.team.is_some() => LogVersion::TEAMS,
+            Command::CreateToken(_) | Command::RevokeToken(_) => LogVersion::TOKENS,
+            Command::Release(release) if release.unanswered => LogVersion::UNANSWERED_CALLS_KEEP_SLOTS,
+            Command::Acquire(acquire) if acquire.call_id.is_some() => LogVersion::UNANSWERED_CALLS_KEEP_SLOTS,
+            Command::ClaimRefresh(_) => LogVersion::REFRESHES_ARE_CLAIMED,
+            Command::RecordTenantChange(..) => LogVersion::TENANTS_ARE_AUDITED,
+            Command::Restrict(_) => LogVersion::CONTROLLER_RESTRICTS,
+            Command::MarkSilent(_) | Command::MarkAlive(_) => LogVersion::SLOTS_FOLLOW_SESSIONS,
+            Command::Restore(_) => LogVersion::BACKUPS_ARE_RESTORED,
+            Command::WatchCache(_) | Command::ReportWrite(_) => LogVersion::CACHES_ARE_VALIDATED,
+            _ => LogVersion::FIRST,
+        }
+    }
+}
+
+/// The log version of the newest feature that a definition uses. The checks go from the newest feature to the oldest.
+fn version_for_definition(resource: &Resource) -> LogVersion {
+    let mut concurrency_limits = resource.limits.iter().filter_map(|limit| limit.kind.concurrency());
+    if concurrency_limits.any(|slots| slots.unanswered_hold.is_some()) {
+        return LogVersion::UNANSWERED_CALLS_KEEP_SLOTS;
+    }
+    if resource.limits.iter().any(|limit| limit.renamed_from.is_some()) {
+        return LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE;
+    }
+    if resource.limits.iter().any(is_monthly_or_weekly) {
+        return LogVersion::WINDOWS_FOLLOW_MONTHS;
+    }
+    if resource.known_operations.is_default() { LogVersion::FIRST } else { LogVersion::OPERATIONS_ARE_KNOWN }
+}
+
+fn is_monthly_or_weekly(limit: &Limit) -> bool {
+    let LimitKind::FixedWindow(window) = &limit.kind else { return false };
+    matches!(window.anchor, Anchor::Month(..) | Anchor::Week(..))
+}
