@@ -21,7 +21,9 @@ impl Command {
             Command::CreateToken(token) if token.team.is_some() => LogVersion::TEAMS,
             Command::CreateToken(_) | Command::RevokeToken(_) => LogVersion::TOKENS,
             Command::Release(release) if release.unanswered => LogVersion::UNANSWERED_CALLS_KEEP_SLOTS,
-            Command::Acquire(acquire) if acquire.call_id.is_some() => LogVersion::UNANSWERED_CALLS_KEEP_SLOTS,
+            Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } if acquire.call_id.is_some() => {
+                LogVersion::UNANSWERED_CALLS_KEEP_SLOTS
+            }
             Command::ClaimRefresh(_) => LogVersion::REFRESHES_ARE_CLAIMED,
             Command::RecordTenantChange(..) => LogVersion::TENANTS_ARE_AUDITED,
             Command::Restrict(_) => LogVersion::CONTROLLER_RESTRICTS,
@@ -51,4 +53,21 @@ fn version_for_definition(resource: &Resource) -> LogVersion {
 fn is_monthly_or_weekly(limit: &Limit) -> bool {
     let LimitKind::FixedWindow(window) = &limit.kind else { return false };
     matches!(window.anchor, Anchor::Month(..) | Anchor::Week(..))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{Acquire, CallId};
+
+    #[test]
+    fn a_call_id_needs_the_same_log_version_in_both_acquire_commands() {
+        let resource = ResourceName::new("acme").unwrap();
+        let acquire = Arc::new(Acquire { call_id: Some(CallId(1)), ..Acquire::new(resource) });
+        for command in [Command::Acquire(acquire.clone()), Command::AcquireFrom { acquire, alternative: 0 }] {
+            assert_eq!(command.required_log_version(), LogVersion::UNANSWERED_CALLS_KEEP_SLOTS);
+        }
+    }
 }
