@@ -145,7 +145,9 @@ fn denied_retry<'a>(attempts: &[&'a Operation<'a>]) -> Option<(Nanos, &'a Operat
 
 fn operation_key(command: &Command) -> Option<OperationKey<'_>> {
     match command {
-        Command::Acquire(acquire) => acquire.request_id.as_ref().map(OperationKey::Permit),
+        Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } => {
+            acquire.request_id.as_ref().map(OperationKey::Permit)
+        }
         Command::Release(release) => Some(OperationKey::End(release.permit)),
         Command::Renew(renew) => Some(OperationKey::Renewal(renew.permit)),
         command => admin_command_text(command).map(OperationKey::Order),
@@ -221,6 +223,16 @@ mod tests {
                 .run_checker(check)
                 .is_good()
         );
+    }
+
+    #[test]
+    fn a_failed_request_must_not_be_granted_from_a_resource_that_the_leader_chose() {
+        let Command::Acquire(request) = acquire("a") else { unreachable!("expected a request") };
+        let mut run = HistoryBuilder::new(resource_with_slots(2));
+        let op = run.request_at_ms(2, Call::new(acquire("a")));
+        run.reply_at_ms(3, op, Reply::NotDone);
+        run.log_at_ms(9, Command::AcquireFrom { acquire: request, alternative: 0 }, permit_with_slot(1, 0));
+        run.violates("S9", check);
     }
 
     /// A renewal and every admin command, each with its successful result.
