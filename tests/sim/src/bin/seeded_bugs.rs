@@ -10,7 +10,7 @@ use clap::Parser;
 use tollgate_sim::{
     failure::Failure,
     run::run_seed,
-    seeded_bugs::{SEEDED_BUGS, SeededBug},
+    seeded_bugs::{self, SeededBug},
 };
 
 #[global_allocator]
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let is_selected =
         |bug: &&SeededBug| arguments.names.is_empty() || arguments.names.iter().any(|name| name == bug.name);
-    let bugs: Vec<_> = SEEDED_BUGS.iter().filter(is_selected).collect();
+    let bugs: Vec<_> = seeded_bugs::all().filter(is_selected).collect();
     if bugs.is_empty() {
         eprintln!("no seeded bug has that name; there are {}", names());
         return ExitCode::from(2);
@@ -75,7 +75,7 @@ fn print_results(bugs: &[&SeededBug], found: &[Option<(u64, Failure)>], argument
             && *seed != bug.seed
         {
             eprintln!(
-                "{} is no longer caught by seed {}: record the new seed in tests/sim/src/seeded_bugs/table.rs",
+                "{} is no longer caught by seed {}: record the new seed in tests/sim/src/seeded_bugs/",
                 bug.name, bug.seed
             );
         }
@@ -106,5 +106,5 @@ fn find_catching_seeds(bugs: &[&SeededBug], arguments: &Arguments) -> Vec<Option
 }
 
 fn names() -> String {
-    SEEDED_BUGS.iter().map(|bug| bug.name).collect::<Vec<_>>().join(", ")
+    seeded_bugs::all().map(|bug| bug.name).collect::<Vec<_>>().join(", ")
 }

@@ -4,34 +4,14 @@
 //! assertions only. Some bugs are listed again for a checker that needs no log, because only such checkers
 //! can verify real processes.
 
-mod table;
+mod bug;
+mod cluster;
+mod limits;
+mod vendor_responses;
 
-use tollgate_limiter::seeded_bugs;
+pub use self::bug::SeededBug;
 
-pub use self::table::SEEDED_BUGS;
-use crate::{failure::Failure, run::run_seed};
-
-/// A bug, and the checks that must catch it.
-#[derive(Clone, Copy, Debug)]
-pub struct SeededBug {
-    /// The name at the `seeded_bug!` site.
-    pub name: &'static str,
-    /// A description of the bug.
-    pub description: &'static str,
-    /// At least one of these guarantees or checkers must fail. Other failures do not count.
-    /// `check/mod.rs` lists the guarantees, such as `S1`, and the checkers of the history.
-    pub checks: &'static [&'static str],
-    /// The seed that last caught the bug.
-    pub seed: u64,
-}
-
-impl SeededBug {
-    /// Returns the first of these seeds that catches the bug, and its failure.
-    pub fn find_catching_seed(&self, seeds: impl IntoIterator<Item = u64>) -> Option<(u64, Failure)> {
-        seeds.into_iter().find_map(|seed| {
-            let outcome = seeded_bugs::with(self.name, || run_seed(seed));
-            let is_expected = |failure: &Failure| self.checks.iter().any(|check| failure.has_name(check));
-            outcome.failures.into_iter().find(is_expected).map(|failure| (seed, failure))
-        })
-    }
+/// Returns all seeded bugs. A bug appears several times if several checks must each catch it.
+pub fn all() -> impl Iterator<Item = &'static SeededBug> {
+    cluster::BUGS.iter().chain(limits::BUGS).chain(vendor_responses::BUGS)
 }

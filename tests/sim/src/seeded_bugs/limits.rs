@@ -1,0 +1,236 @@
+//! Seeded bugs in limits, permits, the queue, tokens and templates.
+//!
+//! With a bug switched on, the run of `seed` must fail one of `checks`.
+
+use super::bug::SeededBug;
+
+pub(super) const BUGS: &[SeededBug] = &[
+    SeededBug {
+        name: "silent-workers-are-served",
+        description: "The queue grants the requests of a worker that sends no heartbeats.",
+        checks: &["L8"],
+        seed: 317,
+    },
+    SeededBug {
+        name: "silent-workers-keep-slots",
+        description: "The calls of a dead worker keep their slots for the whole lease.",
+        checks: &["L8"],
+        seed: 317,
+    },
+    SeededBug {
+        name: "pause-frees-slots",
+        description: "A worker's calls lose their slots after two seconds of silence.",
+        checks: &["S14"],
+        seed: 156,
+    },
+    SeededBug {
+        name: "silent-workers-send-late",
+        description: "The permit of a call has no deadline unless a rate limit applies.",
+        checks: &["S14"],
+        seed: 156,
+    },
+    SeededBug {
+        name: "no-room-for-late-calls",
+        description: "A token bucket keeps nothing back for calls that arrive late.",
+        checks: &["vendors"],
+        seed: 35,
+    },
+    SeededBug {
+        name: "no-dedupe",
+        description: "Request ids are not looked up: a retry is granted anew.",
+        checks: &["S5"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "no-dedupe",
+        description: "Request ids are not looked up: a retry is granted anew.",
+        checks: &["request_ids"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "no-fence-on-renew",
+        description: "A permit whose lease is over can be renewed while its slot is kept for grace.",
+        checks: &["S6"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "refill-on-change",
+        description: "A changed definition begins with fresh counters.",
+        checks: &["S1", "S2"],
+        seed: 49,
+    },
+    SeededBug {
+        name: "lost-wake-up",
+        description: "A release does not wake waiting requests.",
+        checks: &["L3"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "double-credit",
+        description: "A release refunds its amount twice.",
+        checks: &["S1"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "expired-revives",
+        description: "An expired permit stays valid until its record is removed.",
+        checks: &["S6"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "expired-revives",
+        description: "An expired permit stays valid until its record is removed.",
+        checks: &["revival"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "sub-bucket-too-few",
+        description: "A sub-bucket of a sliding window counts from its beginning, not from its end.",
+        checks: &["S1"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "sub-bucket-too-few",
+        description: "A sub-bucket of a sliding window counts from its beginning, not from its end.",
+        checks: &["intervals"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "no-grace",
+        description: "A slot is free when its lease ends.",
+        checks: &["S2"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "denial-debits",
+        description: "A denial debits the limits that had room.",
+        checks: &["S1"],
+        seed: 5,
+    },
+    SeededBug {
+        name: "snapshot-forgets-request-ids",
+        description: "A snapshot is taken without the request ids.",
+        checks: &["S5", "S8"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "newcomer-overtakes",
+        description: "A new request that fits the limits bypasses the queue.",
+        checks: &["S10"],
+        seed: 6,
+    },
+    SeededBug {
+        name: "cancelled-is-granted",
+        description: "A cancelled request stays in the queue.",
+        checks: &["S10"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "foreign-permits-are-reached",
+        description: "Any token can renew and release a permit, even outside its scope.",
+        checks: &["S11"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "tokens-share-request-ids",
+        description: "Requests of different tokens count as duplicates if their ids are equal.",
+        checks: &["S11"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "reserve-ignored",
+        description: "A budget uses the reserves of other budgets.",
+        checks: &["S2"],
+        seed: 10,
+    },
+    SeededBug {
+        name: "replay-promises-a-lease",
+        description: "A replay reports a full lease, regardless of the permit's state.",
+        checks: &["S6"],
+        seed: 3,
+    },
+    SeededBug {
+        name: "replayed-is-given-back",
+        description: "An undelivered grant is refunded although a retry has received it.",
+        checks: &["S2", "S4"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "replayed-is-given-back",
+        description: "An undelivered grant is refunded although a retry has received it.",
+        checks: &["holders"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "renewal-shortens",
+        description: "A renewal shortens the remaining lease.",
+        checks: &["S4", "S6"],
+        seed: 45,
+    },
+    SeededBug {
+        name: "generation-in-a-byte",
+        description: "A slot's generation is truncated to eight bits.",
+        checks: &["S3"],
+        seed: 1,
+    },
+    SeededBug {
+        name: "grace-overstays",
+        description: "The slot of an expired lease is kept for a second longer than its grace period.",
+        checks: &["L6"],
+        seed: 3,
+    },
+    SeededBug {
+        name: "first-call-counts-as-arrived",
+        description: "A window opens with its first request, also if that never reaches the vendor.",
+        checks: &["arrivals"],
+        seed: 2,
+    },
+    SeededBug {
+        name: "lower-tolerance-counts-for-all",
+        description: "A lowered dispatch tolerance also applies to permits that were granted earlier.",
+        checks: &["rates"],
+        seed: 19,
+    },
+    SeededBug {
+        name: "lower-tolerance-counts-for-all",
+        description: "A lowered dispatch tolerance also applies to permits that were granted earlier.",
+        checks: &["vendors"],
+        seed: 19,
+    },
+    SeededBug {
+        name: "one-place-at-a-time",
+        description: "A request for two limits loses its position in one queue while it waits in the other.",
+        checks: &["L4"],
+        seed: 57,
+    },
+    SeededBug {
+        name: "failed-first-call-is-presumed",
+        description: "The call that opened a window counts as arrived although its caller reported a failure.",
+        checks: &["arrivals"],
+        seed: 561,
+    },
+    SeededBug {
+        name: "return-grace-stays",
+        description: "A queue grants nothing for 20 s if it has requests from the previous leader.",
+        checks: &["L3"],
+        seed: 4,
+    },
+    SeededBug {
+        name: "override-refills",
+        description: "A resource that gets another definition through a template or an override starts with full limits.",
+        checks: &["rates"],
+        seed: 309,
+    },
+    SeededBug {
+        name: "used-instance-is-removed",
+        description: "An idle instance is removed although its limits are still in use.",
+        checks: &["rates"],
+        seed: 308,
+    },
+    SeededBug {
+        name: "instance-misses-change",
+        description: "An instance keeps its definition when its template is updated.",
+        checks: &["templates"],
+        seed: 306,
+    },
+];
