@@ -297,14 +297,25 @@ impl History {
         self.entries_by_index.values().map(|entry| &**entry)
     }
 
+    /// The term of the log entry at `index`, which a node must have applied.
+    pub(crate) fn term_at(&self, index: u64) -> u64 {
+        self.entries_by_index[&index].term
+    }
+
+    /// When the log entry at `index` was proposed, if that was recorded.
+    pub(crate) fn proposed_at(&self, index: u64) -> Option<Nanos> {
+        self.proposed.get(&(index, self.term_at(index))).copied()
+    }
+
     /// All operations in order of invocation, except rejected attempts to use another client's permit.
     ///
     /// Such an attempt guesses the permit id. It can succeed if it hits the client's own permit, whose grant
     /// was lost.
     pub fn operations(&self) -> Vec<Operation<'_>> {
         let mut operations = self.all_operations();
-        operations
-            .retain(|operation| !self.foreign_permit_ops.contains(&operation.op) || !operation.was_refused());
+        operations.retain(|operation| {
+            !self.foreign_permit_ops.contains(&operation.op) || !operation.has_definitely_failed()
+        });
         operations
     }
 
@@ -379,7 +390,7 @@ impl<'a> Operation<'a> {
     }
 
     /// Whether the client learned that the operation has definitely failed.
-    fn was_refused(&self) -> bool {
+    pub(crate) fn has_definitely_failed(&self) -> bool {
         matches!(self.end, Some((_, Some(Reply::NotDone | Reply::Command(Err(_))))))
     }
 

@@ -10,7 +10,7 @@ use tollgate_limiter::{
     Label, LogVersion, Nanos, PermitId, ResourceName, VendorAnswer,
 };
 
-use super::log_steps::{Step, steps};
+use super::log_steps::{ReportedCall, Step, steps};
 use crate::history::{History, Operation};
 
 /// A permit that the log granted, with its request.
@@ -84,18 +84,9 @@ impl<'a> CallLog<'a> {
                 }
             }
 
-            // A release or a report may carry the vendor's response.
-            let (permit, outcome, answer, call_id) = match (step.command, step.result) {
-                (Command::Release(release), Ok(CommandOutcome::Released(..))) => {
-                    (Some(release.permit), release.outcome, release.answer.as_deref(), release.call_id)
-                }
-                (Command::Report(report), Ok(_)) => {
-                    (report.permit, report.outcome, Some(&report.answer), report.call_id)
-                }
-                _ => continue,
-            };
-            if let Some(&call) = permit.and_then(|permit| calls.get(&permit))
-                && let Some(answer) = answer
+            if let Some(ReportedCall { permit, outcome, answer: Some(answer), call_id }) =
+                step.reported_call()
+                && let Some(&call) = calls.get(&permit)
             {
                 let applied_at = applied_at[&step.log_position.index];
                 let is_overridden = call.permit <= last_overridden_permit;

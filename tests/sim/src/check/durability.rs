@@ -13,10 +13,9 @@ use tollgate_limiter::{Command, CommandOutcome, Nanos, PermitId, ResourceName};
 
 use super::{
     Verdict,
-    debits::Target,
     definitions::unchanged_definitions,
-    drift::max_drift_ns,
     log_steps::{Step, admin_command_text, steps},
+    replies::{earliest_lease_end, grant_reply, promised_lease},
 };
 use crate::history::{EventKind, FinalState, History, Operation};
 
@@ -196,16 +195,8 @@ fn earliest_expiries<'a>(
 ) -> BTreeMap<PermitId, (Nanos, &'a Operation<'a>)> {
     let mut expiries = BTreeMap::new();
     for operation in operations {
-        let (permit, lease) = match (&operation.call.command, operation.answer()) {
-            (_, Some((_, Ok(CommandOutcome::Granted(grant))))) => (grant.permit, grant.lease),
-            (Command::Renew(renew), Some((_, Ok(CommandOutcome::Renewed(lease))))) => {
-                (renew.permit, Some(*lease))
-            }
-            _ => continue,
-        };
-        let Some(lease) = lease else { continue };
-        // The lease began no earlier than the request, and the leader's clock may run fast by the allowed drift.
-        let until = Nanos(operation.invoked_at.0 + lease.0 - max_drift_ns(lease.0, history.drift_ppm));
+        let Some((permit, lease)) = promised_lease(operation) else { continue };
+        let until = earliest_lease_end(operation, lease, history.drift_ppm);
         let (expires_at, _) = expiries.entry(permit).or_insert((until, operation));
         *expires_at = until.max(*expires_at);
     }
@@ -234,12 +225,7 @@ fn removes_slots(command: &Command, name: &ResourceName) -> bool {
 
 /// The resource whose permit the operation was granted.
 fn granting_resource<'a>(operation: &Operation<'a>) -> Option<&'a ResourceName> {
-    match (&operation.call.command, operation.answer()) {
-        (Command::Acquire(acquire), Some((_, Ok(CommandOutcome::Granted(grant))))) => {
-            Some(Target::from_grant(acquire, grant).resource)
-        }
-        _ => None,
-    }
+    Some(grant_reply(operation)?.target.resource)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use tollgate_limiter::{Command, CommandOutcome, Nanos, PermitId, RequestId};
 use super::{
     Verdict,
     log_steps::{Step, admin_command_text, steps},
+    replies::attempts_by_request_id,
 };
 use crate::history::{History, Operation, Reply};
 
@@ -91,14 +92,7 @@ fn check_failures_have_no_effect(history: &History, operations: &[Operation], ve
 ///
 /// Attempts that may be queued are skipped, because they enter the log only when they are granted.
 fn check_no_grant_after_denied_retry(history: &History, operations: &[Operation], verdict: &mut Verdict) {
-    let mut attempts = BTreeMap::<&RequestId, Vec<&Operation>>::new();
-    for operation in operations {
-        if let Command::Acquire(acquire) = &operation.call.command
-            && let Some(id) = &acquire.request_id
-        {
-            attempts.entry(id).or_default().push(operation);
-        }
-    }
+    let attempts = attempts_by_request_id(operations);
     let denied: BTreeMap<_, _> =
         attempts.iter().filter_map(|(id, attempts)| Some((*id, denied_retry(attempts)?))).collect();
     verdict.count("S9 retries that were denied", denied.len() as u64);

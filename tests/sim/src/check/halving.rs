@@ -10,8 +10,7 @@
 use std::collections::BTreeMap;
 
 use tollgate_limiter::{
-    CallOutcome, ClusterTime, Command, CommandOutcome, DenialReason, Label, LogVersion, Nanos, PermitId,
-    ResourceName, VendorAnswer,
+    CallOutcome, ClusterTime, DenialReason, Label, LogVersion, Nanos, PermitId, ResourceName, VendorAnswer,
 };
 
 use super::{
@@ -147,22 +146,13 @@ fn subtract_unsent_call(loads: &mut BTreeMap<&Label, Load>, key: &Label, cost: u
 
 /// The call that the vendor has refused, and its answer.
 fn refused_call<'a>(step: &Step<'a>) -> Option<(PermitId, &'a VendorAnswer)> {
-    match (step.command, step.result) {
-        (Command::Release(release), Ok(CommandOutcome::Released(..)))
-            if release.outcome == CallOutcome::Throttled =>
-        {
-            Some((release.permit, release.answer.as_deref()?))
-        }
-        (Command::Report(report), Ok(_)) if report.outcome == CallOutcome::Throttled => {
-            Some((report.permit?, &report.answer))
-        }
-        _ => None,
-    }
+    let call = step.reported_call().filter(|call| call.outcome == CallOutcome::Throttled)?;
+    Some((call.permit, call.answer?))
 }
 
 #[cfg(test)]
 mod tests {
-    use tollgate_limiter::Release;
+    use tollgate_limiter::{Command, Release};
 
     use super::{super::history_builder::*, *};
 

@@ -12,7 +12,9 @@ use tollgate_limiter::{
     Command, CommandOutcome, Grant, LimitName, Nanos, PermitId, Resource, ResourceName, Scope,
 };
 
-use super::{Verdict, debits::Target, definitions::unchanged_definitions, drift::max_drift_ns, sessions};
+use super::{
+    Verdict, debits::Target, definitions::unchanged_definitions, replies::earliest_lease_end, sessions,
+};
 use crate::history::{History, Operation};
 
 /// A client that was granted a permit.
@@ -78,11 +80,6 @@ fn holders_by_permit<'a>(
     holders
 }
 
-/// When a client takes its lease to end. It shortens the lease by the most that clocks can drift during it.
-fn lease_end(requested_at: Nanos, lease: Nanos, drift_ppm: u64) -> Nanos {
-    Nanos(requested_at.0 + lease.0 - max_drift_ns(lease.0, drift_ppm))
-}
-
 /// Starts a span for each grant, and for each replay, which answers a retried request with the same permit.
 fn holders_from_grants<'a>(
     operations: &'a [Operation<'a>],
@@ -92,7 +89,7 @@ fn holders_from_grants<'a>(
     let mut holders = BTreeMap::<PermitId, Holder>::new();
     for operation in operations {
         let Some((replied_at, Ok(CommandOutcome::Granted(grant)))) = operation.answer() else { continue };
-        let span = (replied_at, lease_end(operation.invoked_at, grant.lease.unwrap_or_default(), drift_ppm));
+        let span = (replied_at, earliest_lease_end(operation, grant.lease.unwrap_or_default(), drift_ppm));
         match holders.get_mut(&grant.permit) {
             None => {
                 holders.insert(grant.permit, Holder { operation, grant, spans: vec![span] });
@@ -114,7 +111,7 @@ fn add_renewals(holders: &mut BTreeMap<PermitId, Holder>, operations: &[Operatio
             (&operation.call.command, operation.answer())
             && let Some(holder) = holders.get_mut(&renew.permit)
         {
-            holder.spans.push((replied_at, lease_end(operation.invoked_at, *lease, drift_ppm)));
+            holder.spans.push((replied_at, earliest_lease_end(operation, *lease, drift_ppm)));
         }
     }
 }

@@ -17,11 +17,12 @@ use tollgate_limiter::{
 
 use super::{
     Verdict,
-    debits::{Settlements, Target},
+    debits::Settlements,
     definitions::unchanged_definitions,
     drift::max_drift_ns,
+    replies::{GrantReply, grant_reply},
 };
-use crate::history::{History, Operation, Reply};
+use crate::history::{History, Operation};
 
 /// An interval may contain `burst`, plus `per_period` for each `period`. If `max_interval` is set, longer intervals
 /// are not limited.
@@ -116,9 +117,8 @@ fn exhausted_limit<'a>(
 fn settlements<'a>(operations: &[Operation<'a>]) -> Settlements<'a> {
     let mut settlements = Settlements::default();
     for operation in operations {
-        let failed = matches!(operation.end, Some((_, Some(Reply::NotDone | Reply::Command(Err(_))))));
         if let Command::Release(release) = &operation.call.command
-            && !failed
+            && !operation.has_definitely_failed()
         {
             settlements.record_release(release);
         }
@@ -134,12 +134,7 @@ fn debits_by_counter<'a>(
 ) -> Counters<'a> {
     let mut counters = Counters::new();
     for operation in operations {
-        let (Command::Acquire(acquire), Some((replied_at, Ok(CommandOutcome::Granted(grant))))) =
-            (&operation.call.command, operation.answer())
-        else {
-            continue;
-        };
-        let target = Target::from_grant(acquire, grant);
+        let Some(GrantReply { target, grant, received_at }) = grant_reply(operation) else { continue };
         if grant.replayed {
             continue;
         }
@@ -151,7 +146,7 @@ fn debits_by_counter<'a>(
             };
             let counter = counters.entry((target.resource, &limit.name, scope_value));
             let (_, grants) = counter.or_insert_with(|| (limit, Vec::new()));
-            grants.push(Debit { weight, operation, replied_at });
+            grants.push(Debit { weight, operation, replied_at: received_at });
         }
     }
     counters

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_limiter::{Acquire, Command, CommandError, CommandOutcome, PermitId, RequestId, ResourceName};
+use tollgate_limiter::{Acquire, Command, CommandError, PermitId, RequestId, ResourceName};
 
-use super::{Verdict, debits::Target, log_steps::steps};
+use super::{Verdict, log_steps::steps, replies::grant_reply};
 use crate::history::{Bearer, ClientId, History, Operation, Reply};
 
 /// Checks the history for the properties that this module describes.
@@ -73,12 +73,7 @@ fn resources_of_permits<'a>(
         Some((grant.permit, target.resource))
     });
     let reported =
-        operations.iter().filter_map(|operation| match (&operation.call.command, operation.answer()) {
-            (Command::Acquire(acquire), Some((_, Ok(CommandOutcome::Granted(grant))))) => {
-                Some((grant.permit, Target::from_grant(acquire, grant).resource))
-            }
-            _ => None,
-        });
+        operations.iter().filter_map(grant_reply).map(|reply| (reply.grant.permit, reply.target.resource));
     reported.chain(logged).collect()
 }
 

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use tollgate_limiter::{
-    Acquire, CallOutcome, Command, CommandOutcome, CommandResult, Grant, LogVersion, PermitId, Resource,
-    ResourceName, Stamp,
+    Acquire, CallId, CallOutcome, Command, CommandOutcome, CommandResult, Grant, LogVersion, PermitId,
+    Resource, ResourceName, Stamp, VendorAnswer,
 };
 
 use super::debits::Target;
@@ -32,6 +32,14 @@ pub struct Step<'a> {
     pub command: &'a Command,
     /// The result of applying the command.
     pub result: &'a CommandResult,
+}
+
+/// A worker's account of how the vendor call of a permit ended.
+pub(super) struct ReportedCall<'a> {
+    pub permit: PermitId,
+    pub outcome: CallOutcome,
+    pub answer: Option<&'a VendorAnswer>,
+    pub call_id: Option<CallId>,
 }
 
 /// All commands of the log, in order.
@@ -87,6 +95,25 @@ impl<'a> Step<'a> {
         match (self.command, self.result) {
             (Command::Release(release), Ok(CommandOutcome::Released(..))) => Some(release.permit),
             (Command::GiveBack(permit), Ok(CommandOutcome::Released(..))) => Some(*permit),
+            _ => None,
+        }
+    }
+
+    /// Returns the call that this step describes, if it is a successful release, or a successful report that names a permit.
+    pub(super) fn reported_call(&self) -> Option<ReportedCall<'a>> {
+        match (self.command, self.result) {
+            (Command::Release(release), Ok(CommandOutcome::Released(..))) => Some(ReportedCall {
+                permit: release.permit,
+                outcome: release.outcome,
+                answer: release.answer.as_deref(),
+                call_id: release.call_id,
+            }),
+            (Command::Report(report), Ok(_)) => Some(ReportedCall {
+                permit: report.permit?,
+                outcome: report.outcome,
+                answer: Some(&report.answer),
+                call_id: report.call_id,
+            }),
             _ => None,
         }
     }

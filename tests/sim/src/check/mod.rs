@@ -65,6 +65,7 @@ pub mod order;
 pub mod paces;
 pub mod rates;
 pub mod readings;
+mod replies;
 pub mod request_ids;
 pub mod restrictions;
 pub mod reuse;

@@ -222,13 +222,13 @@ fn has_stable_leader(history: &History, from: Nanos, to: Nanos) -> bool {
 
 /// The commands of the log, in order. Omits those whose leader or time of proposal was not recorded.
 fn proposals(history: &History) -> Vec<Proposal<'_>> {
-    let term_by_index: BTreeMap<_, _> = history.log().map(|entry| (entry.index, entry.term)).collect();
     let leaders: BTreeMap<_, _> = history.leaders.iter().copied().collect();
     let mut proposals = Vec::new();
     for step in steps(history) {
         let index = step.log_position.index;
-        let term = term_by_index[&index];
-        if let (Some(&leader), Some(&at)) = (leaders.get(&term), history.proposed.get(&(index, term))) {
+        if let Some(&leader) = leaders.get(&history.term_at(index))
+            && let Some(at) = history.proposed_at(index)
+        {
             proposals.push(Proposal { step, leader, at });
         }
     }

@@ -51,16 +51,18 @@ fn needs_both_limits(definition: &Resource, acquire: &Acquire) -> bool {
 }
 
 fn grant_proposals(history: &History, definition: &Resource) -> Vec<GrantProposal> {
-    let term_by_index: BTreeMap<_, _> = history.log().map(|entry| (entry.index, entry.term)).collect();
     let leaders: BTreeMap<_, _> = history.leaders.iter().copied().collect();
-    let grants = steps(history)
-        .filter(|step| step.new_grant().is_some_and(|(target, _)| *target.resource == definition.name));
-    let grants = grants.filter_map(|step| {
-        let term = term_by_index[&step.log_position.index];
-        let proposed_at = *history.proposed.get(&(step.log_position.index, term))?;
-        Some(GrantProposal { leader: leaders.get(&term).copied(), proposed_at })
-    });
-    grants.collect()
+    let mut grants = Vec::new();
+    for step in steps(history) {
+        let index = step.log_position.index;
+        if step.new_grant_for(&definition.name).is_some()
+            && let Some(proposed_at) = history.proposed_at(index)
+        {
+            let leader = leaders.get(&history.term_at(index)).copied();
+            grants.push(GrantProposal { leader, proposed_at });
+        }
+    }
+    grants
 }
 
 fn check_request(operation: &Operation, ageing: Nanos, grants: &[GrantProposal], verdict: &mut Verdict) {

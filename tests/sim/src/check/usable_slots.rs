@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tollgate_limiter::{CallOutcome, ClusterTime, Command, CommandOutcome, Grant, LogVersion, PermitId};
+use tollgate_limiter::{CallOutcome, ClusterTime, Grant, LogVersion, PermitId};
 
 use super::{
     Verdict,
@@ -24,8 +24,10 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     let Some((_, concurrency)) = resource.and_then(only_concurrency_limit) else { return };
     let mut checker = SlotChecker::new(u64::from(concurrency.slots));
     for step in steps(history).take_while(|step| step.log_version < LogVersion::CONTROLLER_RESTRICTS) {
-        if let Some((permit, CallOutcome::Throttled)) = reported_outcome(&step) {
-            checker.record_refusal(permit, step.now.cluster);
+        if let Some(call) = step.reported_call()
+            && call.outcome == CallOutcome::Throttled
+        {
+            checker.record_refusal(call.permit, step.now.cluster);
         }
         if let Some(permit) = step.ended_permit() {
             checker.end_call(permit);
@@ -34,17 +36,6 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             checker.begin_call(grant, step.now.cluster);
             checker.check_grant(grant, &step, verdict);
         }
-    }
-}
-
-/// The outcome of a permit's call, if the step is a release or a report that states it.
-fn reported_outcome(step: &Step) -> Option<(PermitId, CallOutcome)> {
-    match (step.command, step.result) {
-        (Command::Release(release), Ok(CommandOutcome::Released(..))) => {
-            Some((release.permit, release.outcome))
-        }
-        (Command::Report(report), Ok(_)) => report.permit.map(|permit| (permit, report.outcome)),
-        _ => None,
     }
 }
 

@@ -23,8 +23,11 @@ use tollgate_limiter::{
 
 use self::search::{Effect, Interval, Search};
 use super::{
-    Verdict, debits::Target, definitions::unchanged_definitions, drift::max_drift_ns,
+    Verdict,
+    debits::Target,
+    definitions::unchanged_definitions,
     occupancy::only_concurrency_limit,
+    replies::{earliest_lease_end, promised_lease},
 };
 use crate::{
     fleet::Account,
@@ -99,19 +102,12 @@ fn grant<'a>(operation: &Operation<'a>) -> Option<&'a Grant> {
 fn expirations(operations: &[&Operation], drift_ppm: u64) -> Vec<Interval> {
     let mut expiries = BTreeMap::<PermitId, Interval>::new();
     for operation in operations {
-        let reported = match (&operation.call.command, operation.answer()) {
-            // The replay of an ended permit has a lease of zero.
-            (_, Some((_, Ok(CommandOutcome::Granted(grant))))) => {
-                grant.lease.filter(|lease| !lease.is_zero()).map(|lease| (grant.permit, lease))
-            }
-            (Command::Renew(renew), Some((_, Ok(CommandOutcome::Renewed(lease))))) => {
-                Some((renew.permit, *lease))
-            }
-            _ => None,
-        };
-        let Some((permit, lease)) = reported else { continue };
-        // The earliest time at which the lease can end, if clocks drift as much as they may.
-        let from = operation.invoked_at.0 + lease.0 - max_drift_ns(lease.0, drift_ppm);
+        let Some((permit, lease)) = promised_lease(operation) else { continue };
+        let replays_ended_permit = lease.is_zero() && grant(operation).is_some();
+        if replays_ended_permit {
+            continue;
+        }
+        let from = earliest_lease_end(operation, lease, drift_ppm).0;
         let effect = Effect::Free(permit.0);
         let end = expiries.entry(permit).or_insert(Interval { op: operation.op, from, to: None, effect });
         end.from = end.from.max(from);

@@ -13,7 +13,7 @@ use tollgate_limiter::{
     Restriction,
 };
 
-use super::{NEVER, Timeline, covers_request};
+use super::timeline::{NEVER, Timeline, covers_request};
 use crate::{
     check::{
         Verdict,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{CallId, CallOutcome, ClusterTime, Command, Label, PermitId, Restriction};
 
-use super::{LoggedRestriction, Timeline, covers_call, is_same_kind_and_group};
+use super::timeline::{LoggedRestriction, Timeline, covers_call, is_same_kind_and_group};
 use crate::{
     check::{
         Verdict,
@@ -40,7 +40,6 @@ struct Evidence<'a> {
 
 pub(super) fn check(history: &History, log: &CallLog, timeline: &Timeline, verdict: &mut Verdict) {
     let reports = reports(history, log);
-    let term_by_index: BTreeMap<_, _> = history.log().map(|entry| (entry.index, entry.term)).collect();
     for (position, logged) in timeline.restrictions.iter().enumerate() {
         let LoggedRestriction { restrict, step, .. } = logged;
 
@@ -54,7 +53,7 @@ pub(super) fn check(history: &History, log: &CallLog, timeline: &Timeline, verdi
         if let Some(previous) = previous
             && step.now.cluster < previous.restrict.until
         {
-            count_replacement(previous, logged, &term_by_index, verdict);
+            count_replacement(previous, logged, history, verdict);
         }
 
         if let Err(violation) = check_restriction(logged, &earlier, log, &reports, verdict) {
@@ -68,12 +67,12 @@ pub(super) fn check(history: &History, log: &CallLog, timeline: &Timeline, verdi
 fn count_replacement(
     previous: &LoggedRestriction,
     logged: &LoggedRestriction,
-    term_by_index: &BTreeMap<u64, u64>,
+    history: &History,
     verdict: &mut Verdict,
 ) {
     let LoggedRestriction { restrict, step, .. } = logged;
     let has_new_leader =
-        term_by_index[&previous.step.log_position.index] != term_by_index[&step.log_position.index];
+        history.term_at(previous.step.log_position.index) != history.term_at(step.log_position.index);
     let is_same_decision = decided_at(previous) == decided_at(logged);
     verdict
         .count("S13 restrictions taken over by a new leader", u64::from(has_new_leader && is_same_decision));

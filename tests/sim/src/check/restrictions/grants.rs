@@ -7,7 +7,7 @@ use tollgate_limiter::{
     Restriction,
 };
 
-use super::{LoggedRestriction, NEVER, Timeline, covers_call};
+use super::timeline::{LoggedRestriction, NEVER, Timeline, covers_call};
 use crate::{
     check::{
         Verdict,

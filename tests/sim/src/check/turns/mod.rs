@@ -30,6 +30,7 @@ use super::{
     definitions::Definitions,
     drift::max_drift_ns,
     log_steps::{Step, steps},
+    replies::attempts_by_request_id,
     restrictions, sessions, unanswered,
 };
 use crate::history::{History, OpId, Operation};
@@ -92,7 +93,6 @@ struct LoggedGrants<'a> {
 impl<'a> LoggedGrants<'a> {
     fn from_history(history: &'a History) -> LoggedGrants<'a> {
         let mut grants = LoggedGrants::default();
-        let term_by_index: BTreeMap<_, _> = history.log().map(|entry| (entry.index, entry.term)).collect();
         let mut definitions = Definitions::default();
         for step in steps(history) {
             definitions.apply(&step);
@@ -103,7 +103,7 @@ impl<'a> LoggedGrants<'a> {
                 *shortest = (*shortest).min(resource.queueing.ageing);
             }
             let index = step.log_position.index;
-            let grant_entry = GrantEntry { index, term: term_by_index[&index] };
+            let grant_entry = GrantEntry { index, term: history.term_at(index) };
             grants.by_permit.insert(grant.permit, grant_entry);
             if let Some(id) = step.acquire().and_then(|acquire| acquire.request_id.as_ref()) {
                 grants.by_request_id.insert(id, (grant_entry, step));
@@ -285,13 +285,13 @@ fn check_cancelled_requests_are_not_proposed(
     granted_ids: &BTreeMap<&RequestId, (GrantEntry, Step)>,
     verdict: &mut Verdict,
 ) {
-    let attempts = count_attempts(operations);
+    let attempts = attempts_by_request_id(operations);
     for operation in operations {
         let Some((cancelled_at, _)) = operation.cancelled_at_node else { continue };
         let Command::Acquire(acquire) = &operation.call.command else { continue };
         let Some(id) = &acquire.request_id else { continue };
         // If the id had several attempts, the grant may belong to one that was not cancelled.
-        if attempts.get(id) != Some(&1) {
+        if attempts[id].len() > 1 {
             continue;
         }
         verdict.count("S10 requests that left", 1);
@@ -302,18 +302,6 @@ fn check_cancelled_requests_are_not_proposed(
             verdict.add_violation("S10", message, vec![format!("{operation:?}"), step.to_string()]);
         }
     }
-}
-
-fn count_attempts<'a>(operations: &[Operation<'a>]) -> BTreeMap<&'a RequestId, u64> {
-    let mut attempts = BTreeMap::<&RequestId, u64>::new();
-    for operation in operations {
-        if let Command::Acquire(acquire) = &operation.call.command
-            && let Some(id) = &acquire.request_id
-        {
-            *attempts.entry(id).or_default() += 1;
-        }
-    }
-    attempts
 }
 
 #[cfg(test)]
