@@ -56,39 +56,63 @@ impl fmt::Display for Caller {
 /// The calls that the sender or the node still considers to be in flight.
 #[derive(Debug, Default)]
 pub struct Calls {
-    open: BTreeMap<CallNumber, ClientCall>,
+    open: BTreeMap<CallNumber, CallInFlight>,
     last_number: CallNumber,
 }
 
 #[derive(Debug)]
-struct ClientCall {
+struct CallInFlight {
     caller: Caller,
     node: NodeId,
     sent_at: Nanos,
-    // Taken by the node when it arrives.
-    call_in_transit: Option<Call>,
+    stage: Stage,
+    sender: SenderState,
     // The node may queue the call.
     may_wait: bool,
     // The call's operation in the history, if it is recorded there.
     op: Option<OpId>,
     // The network will drop the reply.
     loses_reply: bool,
-    // The sender is still waiting for the reply.
-    is_awaited: bool,
-    // The node knows that the sender has stopped waiting.
-    is_cancelled: bool,
-    // The node has received the call and has not replied.
-    is_at_node: bool,
     // Set if the call queries the feedback rules for this permit.
     rules_query_for: Option<PermitId>,
+}
+
+/// How far the request has come.
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "every call begins in the largest stage")]
+enum Stage {
+    InTransit(Call),
+    /// The replica has received the call, and has not replied.
+    AtNode,
+    /// The replica has replied, or its process is down.
+    Finished,
+}
+
+/// Whether the sender still wants the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SenderState {
+    Waiting,
+    /// The sender has stopped waiting, but the node does not know that yet.
+    GaveUp,
+    /// The node knows that the sender has stopped waiting.
+    CancelledAtNode,
+}
+
+impl CallInFlight {
+    fn is_awaited(&self) -> bool {
+        self.sender == SenderState::Waiting
+    }
+
+    fn is_at(&self, node: NodeId) -> bool {
+        self.node == node && matches!(self.stage, Stage::AtNode)
+    }
 }
 
 impl Calls {
     /// Finds an overdue call: it was sent before `sent_before`, cannot be queued, and `node` has not replied to it.
     pub(super) fn find_overdue(&self, node: NodeId, sent_before: Nanos) -> Option<CallNumber> {
-        let is_overdue = |open: &ClientCall| {
-            open.node == node && open.is_at_node && !open.may_wait && open.sent_at < sent_before
-        };
+        let is_overdue =
+            |open: &CallInFlight| open.is_at(node) && !open.may_wait && open.sent_at < sent_before;
         self.open.iter().find(|(_, open)| is_overdue(open)).map(|(number, _)| *number)
     }
 }
@@ -145,17 +169,15 @@ impl Simulation {
             }
             _ => None,
         };
-        let open = ClientCall {
+        let open = CallInFlight {
             caller,
             node,
             sent_at: self.now,
             may_wait: call.wait().is_some(),
-            call_in_transit: Some(call),
+            stage: Stage::InTransit(call),
+            sender: SenderState::Waiting,
             op,
             loses_reply: false,
-            is_awaited: true,
-            is_cancelled: false,
-            is_at_node: false,
             rules_query_for: None,
         };
         self.calls.open.insert(number, open);
@@ -168,18 +190,19 @@ impl Simulation {
     /// Passes a call that has arrived to the node's replica.
     pub(super) fn receive_call(&mut self, number: CallNumber) {
         let Some(open) = self.calls.open.get_mut(&number) else { return };
-        let Some(call) = open.call_in_transit.take() else { return };
+        let Stage::InTransit(call) = std::mem::replace(&mut open.stage, Stage::AtNode) else {
+            unreachable!("a call arrives only once")
+        };
         let node = open.node;
         let op = open.op;
-        if open.is_cancelled {
+        if open.sender == SenderState::CancelledAtNode {
             self.calls.open.remove(&number);
             return;
         }
         if self.nodes.get(&node).is_none_or(|node| node.running.is_none()) {
-            // The node is not running.
+            open.stage = Stage::Finished;
             return self.send_reply(number, Err(ReplicaError::NoLeader));
         }
-        open.is_at_node = true;
         if let Call::Query(Query::FeedbackRulesHere(CallTarget::Permit(permit))) = &call {
             open.rules_query_for = Some(*permit);
         }
@@ -219,12 +242,12 @@ impl Simulation {
     /// Sends a replica's reply back to the caller.
     pub(super) fn on_node_reply(&mut self, number: CallNumber, result: Result<Reply, ReplicaError>) {
         let Some(open) = self.calls.open.get_mut(&number) else { return };
-        open.is_at_node = false;
+        open.stage = Stage::Finished;
         let node = open.node;
         let is_lost = open.loses_reply;
         // Record which vendor's rules the node has returned for a permit. Skip a client that timed out: it has reported to
         // another node, and may have released the permit since.
-        if open.is_awaited
+        if open.is_awaited()
             && let Some(permit) = open.rules_query_for
         {
             match &result {
@@ -236,7 +259,8 @@ impl Simulation {
                 _ => self.coverage.hit("vendor's answer to a call that the node does not know"),
             }
         }
-        let node_sees_a_recipient = !open.is_cancelled && open.caller != Caller::Transport;
+        let node_sees_a_recipient =
+            open.sender != SenderState::CancelledAtNode && open.caller != Caller::Transport;
         if node_sees_a_recipient {
             if !is_lost {
                 self.send_reply(number, result);
@@ -259,7 +283,7 @@ impl Simulation {
 
     /// Delivers a reply to its caller, unless the call has timed out.
     pub(super) fn deliver_reply(&mut self, number: CallNumber, result: &Result<Reply, ReplicaError>) {
-        let Some(open) = self.calls.open.remove(&number).filter(|open| open.is_awaited) else { return };
+        let Some(open) = self.calls.open.remove(&number).filter(|open| open.is_awaited()) else { return };
         self.trace.add_to_digest(&[self.now.0, TRACE_REPLY, number, u64::from(result.is_ok())]);
         if let (Some(op), Some(reply)) = (open.op, history::Reply::from_replica(result)) {
             self.trace
@@ -292,8 +316,8 @@ impl Simulation {
 
     /// Times out a call at its sender. The node receives the cancellation later.
     pub(super) fn time_out_call(&mut self, number: CallNumber) {
-        let Some(open) = self.calls.open.get_mut(&number).filter(|open| open.is_awaited) else { return };
-        open.is_awaited = false;
+        let Some(open) = self.calls.open.get_mut(&number).filter(|open| open.is_awaited()) else { return };
+        open.sender = SenderState::GaveUp;
         let caller = open.caller;
         let op = open.op;
         if let Some(op) = op {
@@ -323,27 +347,27 @@ impl Simulation {
     /// call is still decided, and its undelivered permit is given back.
     pub(super) fn deliver_cancellation(&mut self, number: CallNumber) {
         let Some(open) = self.calls.open.get_mut(&number) else { return };
-        open.is_cancelled = true;
+        open.sender = SenderState::CancelledAtNode;
         let node = open.node;
-        let op = open.op;
-        let may_wait = open.may_wait;
-        // A call that has not arrived yet stays open, until `receive_call` drops it.
-        let has_arrived = open.call_in_transit.is_none();
-        let is_answered = has_arrived && !open.is_at_node;
-        if is_answered {
-            self.calls.open.remove(&number);
-        } else if open.is_at_node && may_wait {
-            if let Some(op) = op {
-                self.history.cancel_at_node(self.now, op, node);
+        match open.stage {
+            Stage::Finished => {
+                self.calls.open.remove(&number);
             }
-            self.deliver_to_replica(node, Event::Cancelled(number));
+            Stage::AtNode if open.may_wait => {
+                if let Some(op) = open.op {
+                    self.history.cancel_at_node(self.now, op, node);
+                }
+                self.deliver_to_replica(node, Event::Cancelled(number));
+            }
+            // `receive_call` or `on_node_reply` drops the call later.
+            Stage::InTransit(_) | Stage::AtNode => {}
         }
     }
 
     /// Cancels all calls of a client that has crashed.
     pub(super) fn cancel_calls_of_client(&mut self, index: usize) {
-        let is_awaited_by_client = |open: &ClientCall| {
-            open.is_awaited && matches!(open.caller, Caller::Client(by, _) if by == index)
+        let is_awaited_by_client = |open: &CallInFlight| {
+            open.is_awaited() && matches!(open.caller, Caller::Client(by, _) if by == index)
         };
         let numbers: Vec<_> = self
             .calls
@@ -359,12 +383,11 @@ impl Simulation {
 
     /// Fails the calls that were in progress at a node whose process has ended.
     pub(super) fn fail_calls_at_node(&mut self, id: NodeId) {
-        let is_broken = |open: &ClientCall| open.node == id && open.is_at_node;
         let broken: Vec<_> =
-            self.calls.open.iter().filter(|(_, open)| is_broken(open)).map(|(number, _)| *number).collect();
+            self.calls.open.iter().filter(|(_, open)| open.is_at(id)).map(|(number, _)| *number).collect();
         for number in broken {
             if let Some(open) = self.calls.open.get_mut(&number) {
-                open.is_at_node = false;
+                open.stage = Stage::Finished;
             }
             self.send_reply(number, Err(ReplicaError::OutcomeUnknown));
         }

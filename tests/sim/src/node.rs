@@ -144,11 +144,6 @@ impl Node {
         });
         Ok(StartupState { is_from_snapshot: snapshot_index > 1 })
     }
-
-    /// Returns the running process, if its number is `start_count`.
-    pub fn process(&mut self, start_count: u64) -> Option<&mut RunningProcess> {
-        if self.start_count == start_count { self.running.as_mut() } else { None }
-    }
 }
 
 impl RunningProcess {

@@ -64,7 +64,7 @@ impl Operator {
     }
 
     /// Returns the next call, unless a call is in flight or the queue is empty.
-    pub fn next_call(&mut self) -> Option<Call> {
+    pub fn start_next_call(&mut self) -> Option<Call> {
         if self.has_call_in_flight {
             return None;
         }

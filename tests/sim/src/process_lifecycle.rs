@@ -39,9 +39,8 @@ impl Simulation {
     }
 
     /// Whether a process still runs.
-    pub(super) fn is_running(&mut self, process: ProcessId) -> bool {
-        let node = self.nodes.get_mut(&process.id);
-        node.is_some_and(|node| node.process(process.start_count).is_some())
+    pub(super) fn is_running(&self, process: ProcessId) -> bool {
+        self.process_id(process.id) == Some(process)
     }
 
     /// Starts the node's process, unless it is already running or the node is permanently down.

@@ -300,7 +300,7 @@ impl Simulation {
 
     pub(super) fn wake_operator(&mut self) {
         if self.newcomers.is_founded
-            && let Some(call) = self.operator.next_call()
+            && let Some(call) = self.operator.start_next_call()
         {
             let to = self.leader().or_else(|| self.nodes.keys().next().copied()).unwrap_or_default();
             self.trace.log(self.now, || format!("operator asks node {to}: {}", describe_call(&call)));

@@ -13,12 +13,12 @@ impl Client {
         self.request_count += 1;
         let has_id = self.chance_per_mille(self.behaviour.sends_request_id);
         let id = has_id.then(|| format!("c{}-{}", self.number, self.request_count));
-        let id = self.request_id_in_session().or(id);
+        let id = self.draw_request_id_in_session().or(id);
 
         // A fleet's worker always repeats its job. Other clients send random requests.
         if let Some(job) = &self.job {
             let request = job.request(id.and_then(|id| RequestId::new(&id).ok()));
-            let request = Acquire { call_id: self.vendor_calls.next_retry(), ..request };
+            let request = Acquire { call_id: self.vendor_calls.take_next_retry(), ..request };
             return PendingCommand {
                 max_wait: job.max_wait,
                 ..PendingCommand::new(Command::from(request), Purpose::Acquire)

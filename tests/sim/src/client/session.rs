@@ -63,7 +63,7 @@ impl Client {
     ///
     /// A few ids begin with `plain-`. Their permits are not tied to one vendor call, and keep their slots if the worker
     /// falls silent.
-    pub(super) fn request_id_in_session(&mut self) -> Option<String> {
+    pub(super) fn draw_request_id_in_session(&mut self) -> Option<String> {
         let session = self.process.as_ref()?.session.clone();
         let kind = if self.chance_per_mille(20) { "plain-" } else { "" };
         Some(format!("{kind}{session}-{}", self.request_count))

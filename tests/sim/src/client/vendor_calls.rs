@@ -78,7 +78,7 @@ impl VendorCalls {
     }
 
     /// Takes the oldest retry for the next request, and returns the id of its call.
-    pub fn next_retry(&mut self) -> Option<CallId> {
+    pub fn take_next_retry(&mut self) -> Option<CallId> {
         let next = self.retries.pop_front()?;
         self.requested.insert(next.call_id, next);
         Some(next.call_id)
