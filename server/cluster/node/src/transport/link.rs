@@ -126,16 +126,18 @@ impl Link {
     /// Connects, and reconnects until this future is dropped with the link.
     pub async fn keep_connected(self: Arc<Self>, shared: Arc<TransportState>) {
         let mut backoff = BACKOFF_MIN;
+        let mut last_warning = None;
         loop {
             let lost = match self.connect(&shared).await {
                 Ok((connection, streams)) => {
                     let lost = self.run_connection(&shared, connection, streams).await;
                     info!(peer = self.peer, address = self.address, %lost, "disconnected");
                     backoff = BACKOFF_MIN;
+                    last_warning = None;
                     lost
                 }
                 Err(lost) => {
-                    self.log_failure_to_connect(&lost, backoff);
+                    self.log_failure_to_connect(&lost, &mut last_warning);
                     shared.connectivity.record_failure(self.peer, &self.address, &lost);
                     lost
                 }
@@ -151,9 +153,11 @@ impl Link {
         }
     }
 
-    fn log_failure_to_connect(&self, lost: &LinkError, backoff: Duration) {
-        let is_first_attempt = backoff == BACKOFF_MIN;
-        if is_first_attempt {
+    /// Warns of the first failure in an outage, and whenever the reason changes. Logs a repeated reason only at debug level.
+    fn log_failure_to_connect(&self, lost: &LinkError, last_warning: &mut Option<String>) {
+        let reason = lost.to_string();
+        if last_warning.as_ref() != Some(&reason) {
+            *last_warning = Some(reason);
             warn!(peer = self.peer, address = self.address, %lost, "cannot connect; trying again");
         } else {
             debug!(peer = self.peer, address = self.address, %lost, "still cannot connect");
