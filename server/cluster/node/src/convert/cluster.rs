@@ -66,12 +66,16 @@ pub fn cluster(node: &Node, mut view: ClusterView) -> v1::GetClusterResponse {
         answered_by: view.answered_by,
         // `rules` is the API's name for the version of the Raft log's format.
         rules: view.log_version.0,
-        members: view.members.into_iter().map(|member_view| member(member_view, view.leader, node)).collect(),
+        members: view
+            .members
+            .into_iter()
+            .map(|member_view| member(member_view, Some(view.leader), node))
+            .collect(),
     }
 }
 
 /// Converts a cluster member to its wire type.
-pub fn member(member_view: MemberView, leader: NodeId, node: &Node) -> v1::Member {
+pub fn member(member_view: MemberView, leader: Option<NodeId>, node: &Node) -> v1::Member {
     let role = if member_view.voter { v1::MemberRole::Voter } else { v1::MemberRole::Learner };
     let Member { id, peer_address, client_address, http_address, .. } = member_view.member;
     let connection_failure = node.connectivity.last_failure(id);
@@ -81,7 +85,7 @@ pub fn member(member_view: MemberView, leader: NodeId, node: &Node) -> v1::Membe
         client_address,
         http_address,
         role: role.into(),
-        leader: id == leader,
+        leader: leader == Some(id),
         reachable: member_view.reachable && connection_failure.is_none(),
         unreachable_because: connection_failure.unwrap_or_default(),
         matched_index: member_view.matched_index,

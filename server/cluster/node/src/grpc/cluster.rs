@@ -117,8 +117,8 @@ impl Cluster {
                     peer_address = view.member.peer_address,
                     "member added or moved"
                 );
-                // Pass 0 as the leader's id: a new member does not vote yet, so it cannot be the leader.
-                let member = cluster::member(view, 0, &self.node);
+                let leader = self.node.status.borrow().leader;
+                let member = cluster::member(view, leader, &self.node);
                 Ok(v1::AddMemberResponse { member: Some(member) })
             }
             other => Err(Failure::mismatch(&other)),

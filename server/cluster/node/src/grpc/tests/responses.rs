@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tollgate_limiter::Violation;
 use tollgate_proto::v1::permit_service_server::PermitService;
-use tollgate_replica::call::MemberRefusal;
+use tollgate_replica::call::{MemberChange, MemberRefusal, MemberView};
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
@@ -225,4 +225,30 @@ fn each_error_maps_to_its_grpc_code_and_reason() {
         assert_eq!(error.field, if reason == "INVALID_FIELD" { "cost" } else { "" });
         assert_eq!(error.retry_after.is_some(), reason == "OVERLOADED");
     }
+}
+
+#[tokio::test]
+async fn a_moved_leader_is_reported_as_the_leader() {
+    let node = TestNode::leader(|_| {
+        let view = MemberView {
+            member: members().by_id[&NODE_ID].clone(),
+            voter: true,
+            reachable: true,
+            matched_index: 0,
+            log_version: None,
+            disk_is_low: false,
+            clock_offset_ns: None,
+        };
+        Some(Ok(Reply::Changed(Ok(MemberChange::Added(view)))))
+    })
+    .await;
+    let request = v1::AddMemberRequest {
+        id: NODE_ID,
+        peer_address: "127.0.0.1:7601".into(),
+        client_address: "127.0.0.1:7600".into(),
+        existing: true,
+        ..Default::default()
+    };
+    let response = node.cluster().add_member(request).await.unwrap().into_inner();
+    assert!(response.member.unwrap().leader);
 }
