@@ -3,7 +3,7 @@
 //! If the proxies share a store (a PostgreSQL database), each record is a row there. Otherwise it is a file in the state
 //! directory. A refresh locks the record first, so that two proxies never use the same refresh token.
 //!
-//! A row can be out of date, so locking it also repairs it. The first of these copies with a higher version replaces the row:
+//! A row can be out of date, so locking it also repairs it. The newer of these copies replaces an older row:
 //!
 //! 1. The grant's file, which dates from before the store was shared, or was written because the store had failed.
 //! 2. The entry in `recently_saved`, which survives if a failover of the database loses a commit.
@@ -291,7 +291,8 @@ impl Vault {
         Ok(locked)
     }
 
-    /// Chooses the record that must replace the row: the file's, or else the recently saved one. `None` if neither is newer.
+    /// Chooses the record that must replace the row: the newer of the file's record and the recently saved record. `None` if
+    /// neither is newer than the row.
     fn record_newer_than_row(
         &self,
         table: &dyn GrantTable,
@@ -299,7 +300,7 @@ impl Vault {
         stored_version: Option<u64>,
         file_content: Content,
     ) -> Result<Option<Record>, LockError> {
-        let newer = match file_content {
+        let in_file = match file_content {
             // The grant lives in a different store, so starting it afresh here could reuse its first refresh token.
             Content::Moved(store_id) if stored_version.is_none() && store_id != table.id() => {
                 return Err(LockError::Failed(self.moved_message(id)));
@@ -307,10 +308,12 @@ impl Vault {
             Content::Record(record) if stored_version.is_none_or(|stored| stored < record.version) => {
                 Some(*record)
             }
-            // The store may have lost a record that this proxy has saved.
-            _ => self.recently_saved_record(id).filter(|record| record.version > stored_version.unwrap_or(0)),
+            _ => None,
         };
-        Ok(newer)
+        // The store may have lost a record that this proxy has saved, and the file may predate that record.
+        let durable_version = in_file.as_ref().map(|record| record.version).or(stored_version).unwrap_or(0);
+        let in_memory = self.recently_saved_record(id).filter(|record| record.version > durable_version);
+        Ok(in_memory.or(in_file))
     }
 
     /// Parses a record from the store. The warning omits the parser's error, which could quote a token.
@@ -385,6 +388,7 @@ fn parse_locked_row(bytes: &[u8]) -> Result<Option<Record>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::credential::Owner;
 
     /// A store whose only record is not valid JSON.
     struct DamagedTable;
@@ -412,6 +416,24 @@ mod tests {
 
         fn try_lock(&self, _: String) -> BoxFuture<'_, Result<RowLock, String>> {
             unreachable!("reading takes no lock")
+        }
+    }
+
+    #[test]
+    fn the_newer_of_the_file_and_the_record_in_memory_repairs_a_row() {
+        let directory = tempfile::tempdir().unwrap();
+        let vault = Vault::new(Directory(directory.path().to_owned()), None, Arc::default());
+        let record = |version| Record { version, ..Record::of(None, "token", &Owner::default()) };
+        let row_version = Some(1);
+        for (in_file, in_memory, expected) in [(2, 3, Some(3)), (3, 2, Some(3)), (1, 1, None)] {
+            vault.remember(&record(in_memory));
+            let file = Content::Record(Box::new(record(in_file)));
+            let Ok(newer) =
+                vault.record_newer_than_row(&DamagedTable, &GrantId::of("token"), row_version, file)
+            else {
+                panic!("the grant has not moved")
+            };
+            assert_eq!(newer.map(|record| record.version), expected);
         }
     }
 
