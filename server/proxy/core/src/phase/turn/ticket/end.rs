@@ -15,6 +15,7 @@
 
 use std::{mem, time::Duration};
 
+use futures_util::future::join_all;
 use tokio::time::timeout;
 use tollgate_client::{Observation, Outcome, Permit, Release, Report, Understood};
 use tracing::debug;
@@ -51,6 +52,12 @@ impl Ticket {
     /// expired access token must not open the key's circuit breaker.
     pub async fn end_unreported(mut self) {
         self.record_vendor_done();
+        let mut tickets = mem::take(&mut self.earlier_groups);
+        tickets.push(self);
+        join_all(tickets.into_iter().map(Ticket::release_own_with_amounts_refunded)).await;
+    }
+
+    async fn release_own_with_amounts_refunded(mut self) {
         if let Some(permit) = self.permit.take_own() {
             let release = self.with_amounts_refunded(self.build_release(permit, Outcome::Unknown));
             if let Err(error) = release.deadline(REPORT_DEADLINE).send().await {
@@ -66,6 +73,12 @@ impl Ticket {
             self.record_vendor_done();
         }
         let cluster_advice = self.report_failure(observation, call_id).await;
+        // The failure counts once, so the other groups of a batch report only when the call reached the vendor.
+        for ticket in &mut self.earlier_groups {
+            if let Some(permit) = ticket.permit.take_own() {
+                ticket.build_release(permit, Outcome::Unknown).detach_inline();
+            }
+        }
         // After a rate limit error, calls to this endpoint must not bypass the pause with prefetched permits.
         if let Some(cluster_advice) = cluster_advice.as_ref().filter(|cluster_advice| cluster_advice.limited)
         {
