@@ -9,7 +9,7 @@ use crate::{
     client::{self, Client},
     duration::from_wire,
     error::Error,
-    transport::attempt::{Repeat, RetryBudget},
+    transport::retry_budget::{Repeat, RetryBudget},
 };
 
 /// How the cluster interpreted a vendor's response.

@@ -134,7 +134,7 @@ pub mod calls {
             AnyError, CALL_TIMEOUT_DEFAULT, CALL_WAIT_DEFAULT, IntoAcquire, Observation, Observe,
             PATIENCE_DEFAULT, Retries, Unanswered,
         },
-        permit::slot_guard::{HeldBody, SlotGuard},
+        permit::{held_body::HeldBody, slot_guard::SlotGuard},
     };
 }
 
@@ -187,7 +187,7 @@ pub mod permits {
         feedback::{Report, Understood},
         permit::{lease::CLOCK_RATE_TOLERANCE, release::Release, released::Released, renew::Renew},
         prefetch::{Prefetch, PrefetchBounds, Prefetched},
-        transport::attempt::DEADLINE_MAX,
+        transport::retry_budget::DEADLINE_MAX,
     };
 }
 

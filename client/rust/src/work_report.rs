@@ -7,7 +7,7 @@ use tollgate_proto::v1::{ReportWorkRequest, permit_service_client::PermitService
 use crate::{
     client::{self, Client},
     error::Error,
-    transport::attempt::{Repeat, RetryBudget},
+    transport::retry_budget::{Repeat, RetryBudget},
 };
 
 /// How long the counts of failed tasks and of batch records are summed before they are reported. Monitoring does not poll more

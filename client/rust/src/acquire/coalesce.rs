@@ -8,7 +8,7 @@ use crate::{
     acquire::{coalesced::Coalesced, decide::UnaryCall, obtain, request::Acquire},
     client::{Client, ResponseFuture},
     error::Error,
-    transport::attempt::{Repeat, RetryBudget},
+    transport::retry_budget::{Repeat, RetryBudget},
 };
 
 /// A permit request with a coalesce key. Await it, or pass it to [`Limiter::share`](crate::Limiter::share), which also makes the

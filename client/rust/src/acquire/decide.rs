@@ -11,8 +11,7 @@ use crate::{
     error::Error,
     permit::{Permit, lease},
     transport::{
-        attempt::{self, RetryBudget, RpcResponse},
-        http1::connection_limiter::LongPollState,
+        attempt, http1::connection_limiter::LongPollState, retry_budget::RetryBudget, rpc_result::RpcResponse,
     },
 };
 

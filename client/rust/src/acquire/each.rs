@@ -18,7 +18,9 @@ use crate::{
     error::Error,
     permit::Permit,
     transport::{
-        attempt::{self, RetryBudget, RpcFailure, RpcResponse},
+        attempt,
+        retry_budget::RetryBudget,
+        rpc_result::{RpcFailure, RpcResponse},
         try_error::TryError,
     },
 };

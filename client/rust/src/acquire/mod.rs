@@ -10,5 +10,7 @@ mod give_back;
 pub(crate) mod in_flight;
 mod mailbox;
 pub(crate) mod obtain;
+mod replacement;
 pub(crate) mod request;
+mod requeue;
 pub(crate) mod stream;

@@ -71,7 +71,7 @@ impl Acquire {
             renew: true,
             has_generated_id: true,
             is_tied_to_heartbeats: false,
-            release_if_unknown: false,
+            give_back_if_unknown: false,
             if_expired: IfExpired::Replace,
         };
 
@@ -183,7 +183,7 @@ impl Acquire {
     /// If the request ends with [`Error::OutcomeUnknown`], makes the client release any permit that was granted to it. Use this
     /// if you will not retry with the same request id.
     pub fn give_back_if_unknown(mut self) -> Acquire {
-        self.options.release_if_unknown = true;
+        self.options.give_back_if_unknown = true;
         self
     }
 

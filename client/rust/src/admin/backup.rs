@@ -6,7 +6,7 @@ use tonic::Response;
 use super::{Cluster, when_upgraded};
 use crate::{
     error::Error,
-    transport::attempt::{Repeat, RetryBudget},
+    transport::retry_budget::{Repeat, RetryBudget},
 };
 
 /// The largest piece of a backup file that the cluster accepts in one request.

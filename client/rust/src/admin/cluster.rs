@@ -5,7 +5,10 @@ use tollgate_proto::v1::{self, cluster_service_client::ClusterServiceClient};
 use crate::{
     client::Client,
     error::Error,
-    transport::attempt::{Repeat, RetryBudget, RpcResponse},
+    transport::{
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::RpcResponse,
+    },
 };
 
 /// The `leader_id` of a node that knows no leader.

@@ -18,7 +18,10 @@ use tollgate_proto::v1::{
 use crate::{
     client::Client,
     error::Error,
-    transport::attempt::{Repeat, RetryBudget, RpcResponse},
+    transport::{
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::RpcResponse,
+    },
 };
 
 /// The number of resources per page when listing them.

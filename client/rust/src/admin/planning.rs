@@ -2,7 +2,7 @@
 
 use tollgate_proto::v1::{self, planning_service_client::PlanningServiceClient};
 
-use crate::{client::Client, error::Error, transport::attempt::RetryBudget};
+use crate::{client::Client, error::Error, transport::retry_budget::RetryBudget};
 
 impl Client {
     /// Estimates how long a planned set of vendor calls would take, which limit is the bottleneck, and when the calls would

@@ -10,7 +10,8 @@ use crate::{
     client::Client,
     error::Error,
     transport::{
-        attempt::{Repeat, RetryBudget, RpcResponse},
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::RpcResponse,
         security::{check_sendable, set_bearer_token},
     },
 };

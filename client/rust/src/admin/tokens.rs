@@ -5,7 +5,10 @@ use tollgate_proto::v1::{self, token_service_client::TokenServiceClient};
 use crate::{
     client::Client,
     error::Error,
-    transport::attempt::{Repeat, RetryBudget, RpcResponse},
+    transport::{
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::RpcResponse,
+    },
 };
 
 /// Creates, lists and revokes tokens.

@@ -7,7 +7,7 @@ use tollgate_proto::v1::Outcome;
 
 use crate::{
     answer::Answer,
-    permit::slot_guard::{self, SlotGuard},
+    permit::{held_body, slot_guard::SlotGuard},
 };
 
 /// The outcome of one call to a vendor.
@@ -217,7 +217,7 @@ impl<T> Observe for http::Response<T> {
 
     /// Holds the slots only if the body is a [`HeldBody`](crate::HeldBody). Any other body is assumed to be complete.
     fn hold(&mut self, slots: SlotGuard) -> Option<SlotGuard> {
-        slot_guard::pass_slots_to_body(self, slots)
+        held_body::pass_slots_to_body(self, slots)
     }
 }
 

@@ -140,7 +140,7 @@ fn build_release_and_report(
     let FinishedTry { outcome, observation, keeps_slots, .. } = finished_try;
     let mut report = build_report(limiter, request, permit, finished_try);
     let mut release = permit
-        .release_shared()
+        .release_by_ref()
         .outcome(outcome)
         .call_id(finished_try.call_id_unless_succeeded())
         .deadline(RELEASE_DEADLINE);

@@ -39,7 +39,7 @@ impl Limiter {
     /// Like `call`, but returns a rate limit refusal as an ordinary response. The reqwest middleware uses it, because it must
     /// pass on every response of the vendor.
     #[cfg(feature = "reqwest")]
-    pub(crate) async fn forward<T, E, F>(
+    pub(crate) async fn call_returning_refusals<T, E, F>(
         &self,
         request: impl IntoAcquire,
         work: impl FnMut(Arc<Permit>) -> F,

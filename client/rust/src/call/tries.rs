@@ -5,11 +5,11 @@
 //!
 //! 1. `Limiter::run`, here, repeats the vendor call, as [`Retries`](super::Retries) allows.
 //! 2. `patience.rs` asks again after a denial or an outage, within [`Limiter::patience`].
-//! 3. `acquire/obtain.rs` replaces a permit that expired unused, and continues a wait of more than an hour.
+//! 3. `acquire/obtain.rs` replaces a permit that expired unused. `acquire/requeue.rs` continues a wait of more than an hour.
 //! 4. `acquire/decide.rs` continues a wait after each long poll over HTTP/1.1.
 //! 5. `transport/attempt.rs` sends a request to the next node after a failure, with the same request id.
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, pin::pin, sync::Arc};
 
 use tokio::time::{Instant, sleep};
 use tollgate_proto::v1::AcquirePermitRequest;
@@ -123,7 +123,13 @@ impl Limiter {
             let interpretation = self
                 .finish_try(&request.request, permit, &mut try_result, finished_try, result_to_share)
                 .await;
-            match self.decide_retry(&observation, idempotent, interpretation.as_ref(), retry_after, tries) {
+            let facts = TryFacts {
+                observation: &observation,
+                interpretation: interpretation.as_ref(),
+                retry_after,
+                idempotent,
+            };
+            match self.decide_retry(facts, tries) {
                 RetryDecision::Stop => {
                     let refusal = rate_limit_refusal(observation, interpretation.as_ref(), tries);
                     let value = try_result.into_call_result(self.timeout, tries)?;
@@ -237,19 +243,10 @@ impl Limiter {
     }
 
     /// Applies the retry policy. If redirects are not followed, a failed connection proves that the vendor never saw the call.
-    fn decide_retry(
-        &self,
-        observation: &Observation,
-        idempotent: bool,
-        interpretation: Option<&Understood>,
-        retry_after: Option<Duration>,
-        tries: u32,
-    ) -> RetryDecision {
-        let observation = match observation {
-            Observation::NoConnection if !self.follows_redirects => &Observation::Unreached,
-            other => other,
-        };
-        let facts = TryFacts { observation, interpretation, retry_after, idempotent };
+    fn decide_retry(&self, mut facts: TryFacts<'_>, tries: u32) -> RetryDecision {
+        if matches!(facts.observation, Observation::NoConnection) && !self.follows_redirects {
+            facts.observation = &Observation::Unreached;
+        }
         self.retries.decide(&facts, tries, rand::random())
     }
 }

@@ -49,7 +49,7 @@ struct BackgroundState {
     /// Set when a job took longer than [`SHUTDOWN_WAIT`], which suggests that the cluster is down. Shutdown then stops waiting for
     /// jobs, so that a thousand pending releases do not each add their own delay.
     cluster_seems_down: AtomicBool,
-    /// Lets `run` reuse the latest [`ShutdownWait`].
+    /// Lets `spawn_detached` reuse the latest [`ShutdownWait`].
     latest_wait: Mutex<Option<SharedWait>>,
     unreported_work: UnreportedWork,
     /// The permits to release when the client is closed. The list may still contain permits that were recently dropped.
@@ -94,7 +94,7 @@ impl Background {
     /// Spawns a background job, such as a release, on `runtime`. The job runs even if no caller waits for it. If the caller's
     /// tokio runtime shuts down first, the program is probably exiting, so that shutdown is blocked briefly to let the job
     /// finish.
-    pub(crate) fn run<T: Send + 'static>(
+    pub(crate) fn spawn_detached<T: Send + 'static>(
         &self,
         runtime: &Handle,
         job: impl Future<Output = T> + Send + 'static,
@@ -102,7 +102,7 @@ impl Background {
         // Overlapping jobs from one runtime share a `ShutdownWait`, which saves a task and a wake-up of that runtime for each job.
         let caller_runtime = Handle::try_current().ok().map(|handle| handle.id());
         if let Some(end_sender) = self.join_latest_wait(caller_runtime) {
-            return self.spawn(runtime, job, end_sender);
+            return self.spawn_counted(runtime, job, end_sender);
         }
 
         let (end_sender, exit_guard) = self.new_exit_guard(runtime);
@@ -111,7 +111,7 @@ impl Background {
             let wait = SharedWait { caller_runtime, end_sender: Arc::downgrade(&end_sender) };
             *self.state.latest_wait.lock() = Some(wait);
         }
-        let task = self.spawn(runtime, job, end_sender);
+        let task = self.spawn_counted(runtime, job, end_sender);
         // Dropping the guard starts the new `ShutdownWait`.
         drop(exit_guard);
         task
@@ -123,15 +123,15 @@ impl Background {
         if Some(latest.caller_runtime) == caller_runtime { latest.end_sender.upgrade() } else { None }
     }
 
-    /// Like [`run`](Background::run), for a caller that waits for the job. The caller keeps the guard while it waits, and
+    /// Like [`spawn_detached`](Background::spawn_detached), for a caller that waits for the job. The caller keeps the guard while it waits, and
     /// disarms it if the job succeeds. So a `ShutdownWait` is needed only if the job fails or the caller stops waiting.
-    pub(crate) fn start<T: Send + 'static>(
+    pub(crate) fn spawn_awaited<T: Send + 'static>(
         &self,
         runtime: &Handle,
         job: impl Future<Output = T> + Send + 'static,
     ) -> (JoinHandle<T>, ExitGuard) {
         let (end_sender, exit_guard) = self.new_exit_guard(runtime);
-        (self.spawn(runtime, job, end_sender), exit_guard)
+        (self.spawn_counted(runtime, job, end_sender), exit_guard)
     }
 
     /// Returns the sender that a job on `runtime` drops when it has finished, and the guard that waits for that at exit.
@@ -148,7 +148,7 @@ impl Background {
     }
 
     /// Spawns `job` and counts it as unfinished. When the job ends, `end_sender` is dropped, which signals its `ShutdownWait`.
-    fn spawn<T: Send + 'static>(
+    fn spawn_counted<T: Send + 'static>(
         &self,
         runtime: &Handle,
         job: impl Future<Output = T> + Send + 'static,

@@ -9,7 +9,7 @@ use crate::{
         AUTHORITIES_VARIABLE, NODES_VARIABLE, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE, read_variable, unreadable,
     },
     error::Error,
-    transport::security::{Security, Token},
+    transport::security::{ClientCertificate, Security, Token},
 };
 
 /// The default node addresses, on which the local development cluster of `tollgate dev` listens.
@@ -94,7 +94,7 @@ impl ClientBuilder {
 
     /// Sets the client certificate and its private key (PEM).
     pub fn certificate(mut self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> ClientBuilder {
-        self.security.identity = Some((certificate.into(), key.into()));
+        self.security.identity = Some(ClientCertificate { chain: certificate.into(), key: key.into() });
         self
     }
 

@@ -70,7 +70,7 @@ async fn send_while_busy(client: Weak<ClientState>) {
         let session_id = client.nodes.network.session.id.clone();
         let keeps_node = send(&node, HeartbeatRequest { session_id, permit_ids }).await;
         if !keeps_node {
-            fallback_node = Some(client.nodes.after(&node));
+            fallback_node = Some(client.nodes.node_after(&node));
         }
     }
 }

@@ -4,7 +4,7 @@ pub(crate) mod abandoned;
 pub(crate) mod background;
 pub(crate) mod builder;
 mod heartbeat;
-mod late_permits;
+pub(crate) mod late_permits;
 pub(crate) mod local_queues;
 mod unreported_work;
 
@@ -24,8 +24,10 @@ use crate::{
     permit::lease::DeferredRenewals,
     runtimes::Runtimes,
     transport::{
-        attempt::{self, Repeat, RetryBudget, RpcFailure, RpcResponse, Try},
+        attempt::{self, Try},
         nodes::Nodes,
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::{RpcFailure, RpcResponse},
         security::Security,
     },
 };
@@ -158,7 +160,7 @@ impl Client {
         &self,
         job: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.shared.background.run(&self.shared.runtimes.control, job)
+        self.shared.background.spawn_detached(&self.shared.runtimes.control, job)
     }
 
     pub(crate) fn background(&self) -> &Background {

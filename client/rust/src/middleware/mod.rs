@@ -4,22 +4,22 @@
 //! the cluster from the response. The limiter acquires the permits and decides on retries.
 
 mod body;
+mod examine;
 mod observe;
 
 use std::{mem, sync::Arc};
 
 use http::StatusCode;
 use parking_lot::Mutex;
-use reqwest::{Request, Response, Url};
+use reqwest::{Request, Response};
 use reqwest_middleware::{ClientWithMiddleware, Error, Middleware, Next};
 
-use self::body::put_back;
+use self::examine::{Examined, examine, written_url};
 use crate::{
-    answer::{Answer, BODY_BYTES_MAX},
-    call::{CallError, CallRules, Observation, Observe, Retries},
+    call::{CallError, CallRules, Retries},
     debug::debug,
     denial::Denial,
-    permit::{Permit, slot_guard::SlotGuard},
+    permit::Permit,
 };
 
 /// A `reqwest-middleware` middleware that runs each request as a [call](crate::Limiter::call): it acquires a permit, reports the
@@ -97,60 +97,6 @@ impl PermitMiddleware {
         self.bodies_of = self.bodies_of.iter().copied().chain(statuses).collect();
         self
     }
-
-    /// Builds the feedback for a vendor's response. For a 4xx, a 5xx or a status in `bodies_of`, this includes the start of the
-    /// body, which is then put back for the caller to read. `written_url` is the URL of a write, such as a POST, and `None` for a
-    /// read.
-    async fn examine(
-        bodies_of: &[StatusCode],
-        written_url: Option<Url>,
-        mut response: Response,
-    ) -> reqwest_middleware::Result<Examined> {
-        let status = response.status();
-        let mut answer = Answer::of(status, response.headers());
-        // Detect a redirected write. The vendor may have executed it, whatever the redirect's target has responded.
-        answer.follows_write = written_url.is_some_and(|url| !is_same_target(&url, response.url()));
-        let needs_body = status.is_client_error() || status.is_server_error() || bodies_of.contains(&status);
-        if !needs_body {
-            return Ok(Examined { answer, response, has_body_ended: false });
-        }
-
-        let mut start = Vec::new();
-        let mut has_body_ended = false;
-        let mut read_error = None;
-        while start.len() <= BODY_BYTES_MAX && !has_body_ended {
-            match response.chunk().await {
-                Ok(Some(chunk)) => start.extend_from_slice(&chunk),
-                Ok(None) => has_body_ended = true,
-                // The status, the headers and the body so far are still reported. The caller gets the error when it reads the
-                // body.
-                Err(error) => {
-                    read_error = Some(error);
-                    has_body_ended = true;
-                }
-            }
-        }
-        let answer = answer.body(start.clone());
-        Ok(Examined { answer, response: put_back(start, read_error, response)?, has_body_ended })
-    }
-}
-
-/// A response, and what the client reports about it to the cluster.
-struct Examined {
-    answer: Answer,
-    response: Response,
-    /// The body was read to its end or to an error, so it need not hold the slots.
-    has_body_ended: bool,
-}
-
-impl Observe for Examined {
-    fn observe(&self) -> Observation {
-        self.answer.observe()
-    }
-
-    fn hold(&mut self, slots: SlotGuard) -> Option<SlotGuard> {
-        if self.has_body_ended { Some(slots) } else { self.response.hold(slots) }
-    }
 }
 
 #[tonic::async_trait]
@@ -193,7 +139,7 @@ impl Middleware for PermitMiddleware {
                 let write_target = written_url(&request);
                 async move {
                     let response = sender.execute_with_extensions(request, &mut extensions).await?;
-                    Self::examine(&bodies_of, write_target, response).await
+                    examine(&bodies_of, write_target, response).await
                 }
             };
             limiter.run_to_end(acquire, send).await.map(|returned| returned.value)
@@ -210,10 +156,10 @@ impl Middleware for PermitMiddleware {
                     let write_target = written_url(&request);
                     let response = next.run(request, &mut extensions).await;
                     *shared_extensions.lock() = extensions;
-                    Self::examine(&self.bodies_of, write_target, response?).await
+                    examine(&self.bodies_of, write_target, response?).await
                 }
             };
-            let result = limiter.forward(acquire, send).await;
+            let result = limiter.call_returning_refusals(acquire, send).await;
             *extensions = shared_extensions.into_inner();
             result
         };
@@ -231,16 +177,6 @@ impl Middleware for PermitMiddleware {
             Err(other) => Err(Error::middleware(other)),
         }
     }
-}
-
-/// The request's URL, if its method changes data at the vendor.
-fn written_url(request: &Request) -> Option<Url> {
-    if request.method().is_safe() { None } else { Some(request.url().clone()) }
-}
-
-/// Compares two URLs without their user names and fragments, which reqwest may remove.
-fn is_same_target(first: &Url, second: &Url) -> bool {
-    first.origin() == second.origin() && first.path() == second.path() && first.query() == second.query()
 }
 
 /// Converts the cluster's denial to a 429 response, which a vendor's SDK understands as a rate limit.

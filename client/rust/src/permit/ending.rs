@@ -14,7 +14,11 @@ use crate::{
     clock::{Expiry, SleepAwareInstant},
     error::{Error, Violation},
     permit::{lease::LEASE_DEFAULT, released::Released},
-    transport::attempt::{self, Repeat, RetryBudget, RpcFailure, RpcResponse},
+    transport::{
+        attempt,
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::{RpcFailure, RpcResponse},
+    },
 };
 
 /// A release to send to the cluster.
@@ -35,7 +39,7 @@ pub(crate) async fn release_and_wait(
 ) -> Result<Released, Error> {
     let (result_sender, result_receiver) = oneshot::channel();
     let task_client = client.clone();
-    let (_, exit_guard) = client.background().start(&client.runtimes().control, async move {
+    let (_, exit_guard) = client.background().spawn_awaited(&client.runtimes().control, async move {
         let client = task_client;
         let PendingRelease { mut request, held_until, omits_rejected_fields } = release;
         let result = loop {

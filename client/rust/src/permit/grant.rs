@@ -111,7 +111,7 @@ impl GrantState {
     }
 
     /// Makes dropping the permit free its slots, because the vendor is not working on its call.
-    pub(super) fn free_slots_on_drop(&self) {
+    pub(super) fn free_slots_if_dropped(&self) {
         let mut on_drop = self.on_drop.lock();
         if matches!(*on_drop, OnDrop::KeepSlots { .. }) {
             *on_drop = OnDrop::Release;
@@ -166,7 +166,7 @@ impl Closable for GrantState {
         // Free the slots now if the cluster is older than 0.5.0. It could only keep them until the lease ends, so every restart
         // of a worker would block them for that long.
         if !self.supports_unanswered {
-            self.free_slots_on_drop();
+            self.free_slots_if_dropped();
         }
         self.end();
     }

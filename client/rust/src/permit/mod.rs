@@ -2,6 +2,7 @@
 
 pub(crate) mod ending;
 mod grant;
+pub(crate) mod held_body;
 pub(crate) mod lease;
 mod reader;
 pub(crate) mod release;
@@ -77,7 +78,7 @@ pub(crate) struct HoldOptions {
     pub(crate) is_tied_to_heartbeats: bool,
     /// Whether to find and release any granted permit if the cluster's response is lost. Set for callers that will not retry with
     /// the same request id.
-    pub(crate) release_if_unknown: bool,
+    pub(crate) give_back_if_unknown: bool,
     pub(crate) if_expired: IfExpired,
 }
 
@@ -318,7 +319,7 @@ impl Permit {
     /// Undoes `keep_slots_if_dropped`.
     #[doc(hidden)]
     pub fn free_slots_if_dropped(&self) {
-        self.grant.free_slots_on_drop();
+        self.grant.free_slots_if_dropped();
     }
 
     /// Whether the slots would stay taken if the permit were dropped now.

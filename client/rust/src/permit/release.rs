@@ -44,11 +44,11 @@ impl Permit {
     /// Releases the permit and frees its slots. Set the call's outcome, then await the release. If you never await it, the permit
     /// is dropped, which also frees its slots.
     pub fn release(self) -> Release {
-        self.release_shared()
+        self.release_by_ref()
     }
 
     /// Like `release`, while the user's call may still hold a reference to the permit.
-    pub(crate) fn release_shared(&self) -> Release {
+    pub(crate) fn release_by_ref(&self) -> Release {
         self.grant.stop_renewing();
         // Free the slots even if the release is never awaited.
         *self.grant.on_drop.lock() = OnDrop::Release;

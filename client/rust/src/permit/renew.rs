@@ -8,7 +8,10 @@ use crate::{
     client::{Client, ResponseFuture},
     duration::{from_wire, to_wire},
     error::Error,
-    transport::attempt::{Repeat, RetryBudget, RpcResponse},
+    transport::{
+        retry_budget::{Repeat, RetryBudget},
+        rpc_result::RpcResponse,
+    },
 };
 
 /// The renewal of a permit by its id. Await it to get the new lease, counted from now. You do not need this for a [`Permit`],

@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{runtime::Handle, task::AbortHandle};
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
 use tollgate_proto::v1::{AcquirePermitRequest, LimitUsage, Outcome};
 
 use crate::{
@@ -76,16 +77,8 @@ pub(super) struct Chunk {
     details: Arc<ChunkDetails>,
     size: u64,
     left: u64,
-    _expiry_timer: Timer,
-}
-
-/// The task that refunds the unused part of a prefetched permit when it expires. Dropping this handle cancels the task.
-struct Timer(AbortHandle);
-
-impl Drop for Timer {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+    /// The task that refunds the unused part when the chunk expires.
+    _expiry_timer: AbortOnDropHandle<()>,
 }
 
 impl Chunk {
@@ -104,7 +97,7 @@ impl Chunk {
             usable_until.reached().await;
             on_expiry();
         });
-        Chunk { permit, details, size, left: size, _expiry_timer: Timer(timer_task.abort_handle()) }
+        Chunk { permit, details, size, left: size, _expiry_timer: AbortOnDropHandle::new(timer_task) }
     }
 
     pub(super) fn is_expired(&self) -> bool {

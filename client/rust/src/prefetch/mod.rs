@@ -109,20 +109,25 @@ struct ChunkState {
     fetch: Option<ChunkFetch>,
 }
 
-/// A channel on which all callers wait for one shared request for more prefetched permits. Its value is `None` while the request
-/// is in flight, and then becomes the request's outcome.
-type ChunkFetch = watch::Receiver<Option<Result<(), Error>>>;
-
-/// Whether the request has no outcome yet, and its task is still running.
-fn is_in_flight(fetch: &ChunkFetch) -> bool {
-    // `has_changed` fails once the task has dropped its sender.
-    fetch.borrow().is_none() && fetch.has_changed().is_ok()
+/// One request for the next chunk, which all callers wait for.
+#[derive(Clone)]
+struct ChunkFetch {
+    /// `None` while the request is in flight.
+    outcome: watch::Receiver<Option<Result<(), Error>>>,
 }
 
-/// Returns `None` if the request's task was cancelled because its runtime shut down.
-async fn wait_for_outcome(fetch: &mut ChunkFetch) -> Option<Result<(), Error>> {
-    let outcome = fetch.wait_for(Option::is_some).await.ok()?;
-    outcome.clone()
+impl ChunkFetch {
+    /// Whether the request has no outcome yet, and its task is still running.
+    fn is_in_flight(&self) -> bool {
+        // `has_changed` fails once the task has dropped its sender.
+        self.outcome.borrow().is_none() && self.outcome.has_changed().is_ok()
+    }
+
+    /// Returns `None` if the request's task was cancelled because its runtime shut down.
+    async fn wait_for_outcome(&mut self) -> Option<Result<(), Error>> {
+        let outcome = self.outcome.wait_for(Option::is_some).await.ok()?;
+        outcome.clone()
+    }
 }
 
 fn is_retryable(error: &Error) -> bool {
@@ -192,7 +197,7 @@ impl Prefetch {
                 TakeOutcome::Fetching(fetch) => fetch,
             };
 
-            let Some(outcome) = wait_for_outcome(&mut fetch).await else {
+            let Some(outcome) = fetch.wait_for_outcome().await else {
                 // The next iteration starts a new request.
                 continue;
             };
@@ -228,12 +233,13 @@ impl PrefetchState {
             return TakeOutcome::Ready(permit);
         }
         if let Some(fetch) = &chunk_state.fetch
-            && is_in_flight(fetch)
+            && fetch.is_in_flight()
         {
             return TakeOutcome::Fetching(fetch.clone());
         }
 
-        let (outcome_sender, fetch) = watch::channel(None);
+        let (outcome_sender, outcome) = watch::channel(None);
+        let fetch = ChunkFetch { outcome };
         chunk_state.fetch = Some(fetch.clone());
         let shared = self.clone();
 

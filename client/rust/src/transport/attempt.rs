@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use backon::{BackoffBuilder, ExponentialBackoff};
 use futures_util::{FutureExt, future::Either};
 use tokio::time::{self, Instant, sleep};
 use tollgate_proto::v1::{
@@ -16,145 +16,20 @@ use tonic::{Request, Response, Status};
 use crate::{
     clock::SleepAwareInstant,
     duration::jitter,
-    error::Error,
     transport::{
         connections::PEER_ALIVE_AFTER,
-        http1::connection_limiter::{LONG_POLL, LongPollState},
+        http1::connection_limiter::LongPollState,
         link::Link,
         nodes::{Node, Nodes},
-        silent_leader::OpenRequest,
-        timeouts::TRY_TIMEOUT,
+        retry_budget::{Repeat, RetryBudget, TryTimeouts},
+        rpc_result::{RpcFailure, RpcResponse},
+        silent_leader::LeaderWatch,
         traffic_class::TrafficClass,
         try_error::{RetryVerdict, TryError},
     },
 };
 
-/// The maximum deadline of a request to the cluster. Longer deadlines are shortened to this.
-pub const DEADLINE_MAX: Duration = Duration::from_secs(3_600);
-
-/// The backoff between tries. It starts short for a quick failover, and grows to limit the load during a long outage. Jitter is
-/// only ever added.
-pub(crate) const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
-    .with_min_delay(Duration::from_millis(10))
-    .with_max_delay(Duration::from_millis(500))
-    .with_factor(2.0)
-    .without_max_times()
-    .with_jitter();
-
-/// The backoff for background requests once an outage outlasts a failover. It keeps clients with many pending releases from
-/// flooding the cluster when it recovers.
-const BACKOFF_IN_BACKGROUND: ExponentialBuilder =
-    BACKOFF.with_min_delay(Duration::from_millis(500)).with_max_delay(Duration::from_secs(5));
-
 const MISMATCHED_ANSWER: &str = "the answer does not belong to the call";
-
-/// Whether a request to the cluster may be retried after a try whose response was lost, and which may have taken effect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    /// Always retry, because the request has an id or is idempotent.
-    Always,
-    /// Always retry, because the request is read-only. Its outcome is never reported as unknown.
-    ReadOnly,
-    /// Retry only if the request was certainly not executed.
-    OnlyIfNotExecuted,
-}
-
-/// The deadline and the retry policy of a request to the cluster.
-#[derive(Clone, Copy)]
-pub(crate) struct RetryBudget {
-    /// When the request began.
-    requested_at: SleepAwareInstant,
-    /// The total time for all tries, in addition to `wait`.
-    deadline: Duration,
-    /// How long the request may wait in the server's queue.
-    wait: Duration,
-    traffic_class: TrafficClass,
-    repeat: Repeat,
-    backoff: ExponentialBuilder,
-}
-
-impl RetryBudget {
-    /// The deadline and retry policy for a request that the server answers immediately.
-    pub(crate) fn immediate(deadline: Duration, repeat: Repeat) -> RetryBudget {
-        let requested_at = SleepAwareInstant::now();
-        let wait = Duration::ZERO;
-        RetryBudget {
-            requested_at,
-            deadline,
-            wait,
-            traffic_class: TrafficClass::Control,
-            repeat,
-            backoff: BACKOFF,
-        }
-    }
-
-    /// The deadline and retry policy for a background request that has already been failing for longer than a failover takes.
-    pub(crate) fn during_outage(deadline: Duration) -> RetryBudget {
-        RetryBudget { backoff: BACKOFF_IN_BACKGROUND, ..RetryBudget::immediate(deadline, Repeat::Always) }
-    }
-
-    /// The deadline and retry policy for a permit request that may wait in the server's queue for the duration `wait`.
-    pub(crate) fn for_acquire(wait: Duration, deadline: Duration) -> RetryBudget {
-        let traffic_class = if wait.is_zero() { TrafficClass::Immediate } else { TrafficClass::Queued };
-        RetryBudget { wait, traffic_class, ..RetryBudget::immediate(deadline, Repeat::Always) }
-    }
-
-    /// The deadline and retry policy for a read that takes long to compute. A timeout per try would mistake the slow response for
-    /// a hanging node, so the read gets the whole deadline, and keep-alive pings detect a dead node.
-    pub(crate) fn for_slow_read(deadline: Duration) -> RetryBudget {
-        // Treat the whole time as a wait in the queue, because such a wait extends the timeout of a try.
-        let wait = deadline;
-        RetryBudget { repeat: Repeat::ReadOnly, ..RetryBudget::for_acquire(wait, Duration::ZERO) }
-    }
-
-    /// Fails if the request would have no time at all: both its deadline and its maximum wait in the queue are zero.
-    pub(crate) fn check(self) -> Result<(), RpcFailure> {
-        if self.deadline.is_zero() && self.wait.is_zero() {
-            Err(RpcFailure {
-                error: Error::invalid("deadline", "must be longer than 0"),
-                earlier_try_may_have_run: false,
-            })
-        } else {
-            Ok(())
-        }
-    }
-
-    /// The time by which the last try must end.
-    pub(crate) fn end(self) -> Instant {
-        self.requested_at.instant() + self.deadline.saturating_add(self.wait).min(DEADLINE_MAX)
-    }
-
-    /// The time at which the request must leave the server's queue.
-    fn may_wait_until(self) -> Instant {
-        self.requested_at.instant() + self.wait.min(DEADLINE_MAX)
-    }
-
-    /// Computes the timeouts of a try that starts now.
-    fn next_try_timeouts(self, can_long_poll: bool) -> TryTimeouts {
-        let time_left = self.end().saturating_duration_since(Instant::now());
-        let queue_wait = self.may_wait_until().saturating_duration_since(Instant::now());
-        let is_long_poll = can_long_poll && queue_wait > LONG_POLL;
-        let queue_wait = if is_long_poll { LONG_POLL } else { queue_wait };
-
-        // A request that cannot be repeated gets all of the remaining time.
-        let timeout = if self.repeat == Repeat::OnlyIfNotExecuted {
-            time_left
-        } else {
-            time_left.min(TRY_TIMEOUT + queue_wait)
-        };
-        let server_timeout = if is_long_poll { LONG_POLL } else { timeout };
-        TryTimeouts { timeout, server_timeout, is_long_poll }
-    }
-}
-
-struct TryTimeouts {
-    /// How long the client waits for the response.
-    timeout: Duration,
-    /// The timeout that is sent to the node. For a long poll it is shorter than `timeout`, so that the client gets a response.
-    server_timeout: Duration,
-    /// Whether the wait in the queue was shortened to [`LONG_POLL`].
-    is_long_poll: bool,
-}
 
 /// The parameters of one try of a request to the cluster.
 pub(crate) struct Try {
@@ -242,48 +117,6 @@ impl Try {
     }
 }
 
-/// A successful response from the cluster.
-pub(crate) struct RpcResponse<T> {
-    pub(crate) message: T,
-    /// When the first try began. Durations in the response count from this instant.
-    pub(crate) requested_at: SleepAwareInstant,
-    /// True if the request was retried, and an earlier try may also have been executed by the cluster.
-    pub(crate) earlier_try_may_have_run: bool,
-}
-
-/// The failure of a request to the cluster, after all retries.
-pub(crate) struct RpcFailure {
-    pub(crate) error: Error,
-    /// An earlier try may have taken effect.
-    pub(crate) earlier_try_may_have_run: bool,
-}
-
-impl RpcFailure {
-    /// The failure for a request whose runtime has shut down.
-    pub(crate) fn runtime_ended() -> RpcFailure {
-        let reason = String::new();
-        let message = "the runtime of the connection has ended".to_owned();
-        RpcFailure { error: Error::Unavailable { reason, message }, earlier_try_may_have_run: true }
-    }
-
-    /// The failure for a request that got no free HTTP/1.1 connection before its deadline.
-    fn without_connection(earlier_try_may_have_run: bool) -> RpcFailure {
-        let message = "all connections over HTTP/1.1 were in use until the deadline".to_owned();
-        let error = if earlier_try_may_have_run {
-            Error::OutcomeUnknown { request_id: None, message }
-        } else {
-            Error::Unavailable { reason: String::new(), message }
-        };
-        RpcFailure { error, earlier_try_may_have_run }
-    }
-}
-
-impl From<RpcFailure> for Error {
-    fn from(failed: RpcFailure) -> Error {
-        failed.error
-    }
-}
-
 /// Sends a request, with retries and failover. `send_try` must send the same request for each [`Try`], apart from the try's number.
 pub(crate) fn call<T, F>(
     nodes: &Arc<Nodes>,
@@ -360,7 +193,7 @@ where
             long_poll.polled_at = is_long_poll.then_some(began);
         }
         // `replaced()` resolves if this node stays silent and another node becomes the leader.
-        let leader_watch = OpenRequest::new(nodes, &node);
+        let leader_watch = LeaderWatch::new(nodes, &node);
         let status = tokio::select! {
             biased;
             result = time::timeout(timeout, send_try(attempt)) => match result {

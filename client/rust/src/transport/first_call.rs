@@ -21,6 +21,15 @@ use tonic::{
     transport::Channel,
 };
 
+/// What happens to the request's message. The body and the `unreachable` signal race to decide this.
+#[derive(PartialEq, Eq)]
+enum Delivery {
+    /// The body has begun to send data, so the call must run to its end.
+    Sent,
+    /// The call has failed early, so the body sends only empty frames.
+    Withheld,
+}
+
 /// Makes the gRPC call, but fails early if another call's attempt to connect to the node times out, which `unreachable` signals.
 /// A call fails early only if its message has not been sent, and the message is then never sent.
 pub(super) async fn call(
@@ -28,13 +37,11 @@ pub(super) async fn call(
     request: Request<Body>,
     unreachable: &Notify,
 ) -> Result<Response<Body>, StdError> {
-    // The first to set this flag decides: the body sets `true` when it sends data, and the `unreachable` branch below sets
-    // `false`. After `false`, the body sends only empty frames.
-    let is_sent = Arc::new(OnceLock::new());
-    let is_sent_for_body = is_sent.clone();
+    let delivery = Arc::new(OnceLock::new());
+    let delivery_for_body = delivery.clone();
     let (head, body) = request.into_parts();
     let body = body.map_frame(move |frame| {
-        let may_send = *is_sent_for_body.get_or_init(|| true);
+        let may_send = *delivery_for_body.get_or_init(|| Delivery::Sent) == Delivery::Sent;
         if may_send { frame } else { Frame::data(Bytes::new()) }
     });
     let request = Request::from_parts(head, Body::new(body));
@@ -47,7 +54,7 @@ pub(super) async fn call(
         biased;
         result = &mut call => result,
         () = unreachable.notified() => {
-            let was_sent = *is_sent.get_or_init(|| false);
+            let was_sent = *delivery.get_or_init(|| Delivery::Withheld) == Delivery::Sent;
             if was_sent {
                 call.await
             } else {

@@ -57,7 +57,7 @@ impl Network {
     }
 
     /// Records whether a node was reached directly or through a network proxy. Only the first record has an effect.
-    pub(super) fn reached(&self, reach: Reach) {
+    pub(super) fn record_reach(&self, reach: Reach) {
         self.reach.get_or_init(|| reach);
     }
 

@@ -45,8 +45,8 @@ const HTTPS: &str = "https://";
 /// naming a dead leader until they notice its failure.
 const AVOID_FOR: Duration = Duration::from_secs(5);
 
-/// The timeout of a probe that checks whether a node responds.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a ping that checks whether a node responds.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's address and its connections, which open on first use.
 #[derive(Clone)]
@@ -86,10 +86,10 @@ struct NodeChoice {
 
 /// A node that failed, and that gets no real requests until it responds to a ping. It may stay unreachable forever, because a
 /// leader can advertise an address that only other nodes can reach. The client sends the ping in the background, when it would
-/// otherwise choose this node and the time `next_probe_at` has passed.
+/// otherwise choose this node and the time `next_ping_at` has passed.
 struct FailedNode {
     address: Arc<str>,
-    next_probe_at: Instant,
+    next_ping_at: Instant,
     /// The node failed because of a misconfiguration, so retries fail until the user fixes it.
     is_misconfigured: bool,
 }
@@ -148,8 +148,8 @@ impl Nodes {
 
         let chosen = choice.next_node(&self.configured).clone();
         for node in self.configured.iter().filter(|node| node.address != chosen.address) {
-            if choice.claim_probe(&node.address) {
-                self.network.runtimes.control.spawn(self.clone().probe(node.clone()));
+            if choice.claim_ping(&node.address) {
+                self.network.runtimes.control.spawn(self.clone().ping_failed_node(node.clone()));
             }
         }
         chosen
@@ -171,7 +171,7 @@ impl Nodes {
     }
 
     /// Switches from a `silent` node to the newly elected leader at `address`, which is empty if the nodes do not redirect clients.
-    pub(super) fn replace(self: &Arc<Nodes>, silent: &Node, address: &str) {
+    pub(super) fn replace_silent_leader(self: &Arc<Nodes>, silent: &Node, address: &str) {
         self.mark_unavailable(silent);
         self.follow(address);
     }
@@ -192,7 +192,7 @@ impl Nodes {
     }
 
     /// The configured node that comes after `node`, or the first.
-    pub(crate) fn after(&self, node: &Node) -> Node {
+    pub(crate) fn node_after(&self, node: &Node) -> Node {
         let position = self.configured.iter().position(|given| given.address == node.address);
         self.configured[position.map_or(0, |position| position + 1) % self.configured.len()].clone()
     }
@@ -215,8 +215,8 @@ impl Nodes {
         };
         if !choice.has_failed(leader_address) {
             choice.leader = Some(leader);
-        } else if choice.claim_probe(leader_address) {
-            self.network.runtimes.control.spawn(self.clone().probe(leader));
+        } else if choice.claim_ping(leader_address) {
+            self.network.runtimes.control.spawn(self.clone().ping_failed_node(leader));
         }
     }
 
@@ -243,8 +243,8 @@ impl Nodes {
         let mut choice = self.choice.lock();
         choice.forget_failure(&node.address);
         let address = node.address.clone();
-        let next_probe_at = Instant::now() + AVOID_FOR;
-        choice.failed.push(FailedNode { address, next_probe_at, is_misconfigured });
+        let next_ping_at = Instant::now() + AVOID_FOR;
+        choice.failed.push(FailedNode { address, next_ping_at, is_misconfigured });
         choice.leader.take_if(|leader| leader.address == node.address);
         // Many calls fail together when a node dies. Only the first failure advances to the next node.
         if self.configured[choice.next_index].address == node.address {
@@ -292,7 +292,7 @@ impl Nodes {
     }
 
     /// Pings a failed node. If it responds at all, the client uses it again.
-    async fn probe(self: Arc<Nodes>, node: Node) {
+    async fn ping_failed_node(self: Arc<Nodes>, node: Node) {
         let has_responded = match node.ping().await {
             Ok(_) => true,
             // A failed connection or a timeout has one of these codes. Any other error, such as a rejected token, is a response.
@@ -303,11 +303,7 @@ impl Nodes {
         };
 
         let mut choice = self.choice.lock();
-        if has_responded {
-            choice.forget_failure(&node.address)
-        } else {
-            choice.postpone_probe(&node.address)
-        }
+        if has_responded { choice.forget_failure(&node.address) } else { choice.postpone_ping(&node.address) }
     }
 
     /// The secret of the token that the client presents to the nodes.
@@ -341,20 +337,20 @@ impl NodeChoice {
 
     /// Whether a failed node has been avoided for long enough to ping it again. If so, postpones the next ping, so that only this
     /// caller sends one.
-    fn claim_probe(&mut self, address: &str) -> bool {
+    fn claim_ping(&mut self, address: &str) -> bool {
         let is_due =
-            self.failed.iter().any(|node| *node.address == *address && node.next_probe_at <= Instant::now());
+            self.failed.iter().any(|node| *node.address == *address && node.next_ping_at <= Instant::now());
         if is_due {
-            self.postpone_probe(address);
+            self.postpone_ping(address);
         }
         is_due
     }
 
-    fn postpone_probe(&mut self, address: &str) {
-        let next_probe_at = Instant::now() + AVOID_FOR;
+    fn postpone_ping(&mut self, address: &str) {
+        let next_ping_at = Instant::now() + AVOID_FOR;
         for node in &mut self.failed {
             if *node.address == *address {
-                node.next_probe_at = next_probe_at;
+                node.next_ping_at = next_ping_at;
             }
         }
     }
@@ -400,7 +396,7 @@ impl Node {
         let mut cluster = ClusterServiceClient::new(self.link(TrafficClass::Control));
         let mut request = Request::new(GetClusterRequest {});
         self.add_credentials(&mut request);
-        let answer = timeout(PROBE_TIMEOUT, cluster.get_cluster(request)).await;
+        let answer = timeout(PING_TIMEOUT, cluster.get_cluster(request)).await;
         let Ok(response) = answer else { return Err(Status::deadline_exceeded("no answer")) };
         let (metadata, _, _) = response?.into_parts();
         Ok(metadata)

@@ -25,14 +25,22 @@ pub(crate) struct OutageTracker(Mutex<OutageState>);
 
 #[derive(Default)]
 struct OutageState {
-    /// When the current outage began. `None` if there is no outage.
-    outage_began_at: Option<Instant>,
-    /// Whether the warning for the current outage has been logged.
-    is_logged: bool,
+    outage: Outage,
     /// A node has responded to this client at least once.
     has_responded: bool,
     /// When the client last pinged a node to check the address.
     pinged_at: Option<Instant>,
+}
+
+#[derive(Default)]
+enum Outage {
+    #[default]
+    None,
+    /// Tries are failing, but not yet for long enough to warn.
+    Unlogged {
+        began_at: Instant,
+    },
+    Logged,
 }
 
 impl OutageTracker {
@@ -77,10 +85,13 @@ impl OutageTracker {
     /// Returns whether it logged the warning now. The warning says how much time is left until the request's `deadline`.
     pub(crate) fn record_failure(&self, why: &str, deadline: Instant) -> bool {
         let mut state = self.0.lock();
-        let outage_began_at = *state.outage_began_at.get_or_insert_with(Instant::now);
-        let must_warn = outage_began_at.elapsed() >= WARN_AFTER && !state.is_logged;
+        if matches!(state.outage, Outage::None) {
+            state.outage = Outage::Unlogged { began_at: Instant::now() };
+        }
+        let Outage::Unlogged { began_at } = state.outage else { return false };
+        let must_warn = began_at.elapsed() >= WARN_AFTER;
         if must_warn {
-            state.is_logged = true;
+            state.outage = Outage::Logged;
             let left = deadline.saturating_duration_since(Instant::now());
             tracing::warn!(?left, error = why, "no node of the cluster can answer; still retrying");
         }

@@ -150,7 +150,7 @@ impl Route {
 
     fn choose_http2(&self) {
         self.version.get_or_init(|| Version::Http2);
-        self.network.reached(Reach::Direct);
+        self.network.record_reach(Reach::Direct);
     }
 
     /// Starts the test requests that find out how to reach the node, unless another call already has, and waits for them. They
@@ -189,7 +189,7 @@ impl Route {
 
         let http1_reaches_node = is_from_node(&response);
         if http1_reaches_node {
-            self.network.reached(Reach::Direct);
+            self.network.record_reach(Reach::Direct);
         }
 
         match self.retest_http2(http1_reaches_node).await {
@@ -222,7 +222,7 @@ impl Route {
     async fn probe_proxy(&self) {
         let node = self.endpoint.uri();
         let failure = match probe::over_http1(&self.network.proxied, node).await {
-            Ok(response) if is_from_node(&response) => return self.network.reached(Reach::Proxy),
+            Ok(response) if is_from_node(&response) => return self.network.record_reach(Reach::Proxy),
             Ok(response) => response.status().to_string(),
             Err(error) => root_cause(&*error),
         };

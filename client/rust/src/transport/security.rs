@@ -31,11 +31,16 @@ const TOKEN_READ_EVERY: Duration = Duration::from_secs(5);
 pub(crate) struct Security {
     /// The certificate authorities (PEM) for the nodes' certificates. `None` means the system's authorities.
     pub(crate) authorities: Option<Vec<u8>>,
-    /// The client certificate and its private key (PEM).
-    pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
+    pub(crate) identity: Option<ClientCertificate>,
     pub(crate) token: Token,
     /// The TLS configuration for HTTP/1.1. It is built on first use, because loading the system's authorities is slow.
     tls_for_http1: OnceLock<Arc<ClientConfig>>,
+}
+
+/// The client's certificate chain and its private key, both in PEM.
+pub(crate) struct ClientCertificate {
+    pub(crate) chain: Vec<u8>,
+    pub(crate) key: Vec<u8>,
 }
 
 /// The source of the client's bearer token.
@@ -78,7 +83,7 @@ impl Security {
         };
 
         let tls = match &self.identity {
-            Some((certificate, key)) => tls.identity(Identity::from_pem(certificate, key)),
+            Some(ClientCertificate { chain, key }) => tls.identity(Identity::from_pem(chain, key)),
             None => tls,
         };
         endpoint.tls_config(tls).map_err(|error| {
@@ -110,7 +115,7 @@ impl Security {
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = builder.with_root_certificates(roots);
         let mut config = match &self.identity {
-            Some((chain, key)) => builder
+            Some(ClientCertificate { chain, key }) => builder
                 .with_client_auth_cert(parse_certificates(chain)?, PrivateKeyDer::from_pem_slice(key)?)?,
             None => builder.with_no_client_auth(),
         };

@@ -44,16 +44,16 @@ struct ActivityState {
     replaced: CancellationToken,
 }
 
-/// Counts as an open request of a node until it is dropped.
-pub(crate) struct OpenRequest<'a> {
+/// Tells a request that another leader has replaced its node. It counts as an open request of that node until it is dropped.
+pub(crate) struct LeaderWatch<'a> {
     nodes: &'a Nodes,
     node: &'a Node,
     replaced: CancellationToken,
 }
 
-impl<'a> OpenRequest<'a> {
+impl<'a> LeaderWatch<'a> {
     /// Registers an open request. Spawns the node's `watch` task if it is not running and there is another node to ask.
-    pub(crate) fn new(nodes: &'a Arc<Nodes>, node: &'a Node) -> OpenRequest<'a> {
+    pub(crate) fn new(nodes: &'a Arc<Nodes>, node: &'a Node) -> LeaderWatch<'a> {
         let mut state = node.activity().0.lock();
         state.open_requests += 1;
         if state.open_requests == 1 {
@@ -66,7 +66,7 @@ impl<'a> OpenRequest<'a> {
             // Use the runtime for releases, where the task never waits behind permit requests.
             nodes.network.runtimes.control.spawn(watch(nodes.clone(), node.clone()));
         }
-        OpenRequest { nodes, node, replaced }
+        LeaderWatch { nodes, node, replaced }
     }
 
     /// Records that the node has sent something.
@@ -84,7 +84,7 @@ impl<'a> OpenRequest<'a> {
     }
 }
 
-impl Drop for OpenRequest<'_> {
+impl Drop for LeaderWatch<'_> {
     fn drop(&mut self) {
         let mut state = self.node.activity().0.lock();
         state.open_requests -= 1;
@@ -175,6 +175,6 @@ fn fail_requests_if_replaced(nodes: &Arc<Nodes>, silent: &Node, leader: &GetLead
     // Leave a fresh cancellation token behind, so that later requests to this node do not fail.
     let replaced = std::mem::take(&mut state.replaced);
     drop(state);
-    nodes.replace(silent, &leader.address);
+    nodes.replace_silent_leader(silent, &leader.address);
     replaced.cancel();
 }

@@ -26,9 +26,10 @@ use crate::{
     client::{Client, background::JobGuard},
     duration::jitter,
     transport::{
-        attempt::{BACKOFF, record_failure},
+        attempt::record_failure,
         nodes::Node,
-        silent_leader::OpenRequest,
+        retry_budget::BACKOFF,
+        silent_leader::LeaderWatch,
         timeouts::TRY_TIMEOUT,
         traffic_class::TrafficClass,
         try_error::{RetryVerdict, TryError},
@@ -129,7 +130,7 @@ impl StreamTask {
         node.add_credentials(&mut request);
         let nodes = self.client.nodes().clone();
         // Open the stream. `replaced` resolves if this node is silent and another node has become the leader.
-        let opening = OpenRequest::new(&nodes, node);
+        let opening = LeaderWatch::new(&nodes, node);
         let opened = tokio::select! {
             opened = timeout(TRY_TIMEOUT, service.stream_permits(request)) => {
                 opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("the stream was not opened")))?
@@ -142,11 +143,11 @@ impl StreamTask {
         let mut answers = opened.into_inner();
         let mut leader_watch = Some(opening);
         loop {
-            // Watch for a replaced leader only while requests await a decision. One `OpenRequest` covers all of them.
+            // Watch for a replaced leader only while requests await a decision. One `LeaderWatch` covers all of them.
             if self.undecided.is_empty() {
                 leader_watch = None;
             } else if leader_watch.is_none() {
-                leader_watch = Some(OpenRequest::new(&nodes, node));
+                leader_watch = Some(LeaderWatch::new(&nodes, node));
             }
             let has_unsent = !self.to_send.is_empty() || !self.to_cancel.is_empty();
             tokio::select! {
@@ -157,7 +158,7 @@ impl StreamTask {
                     Some(event) => self.handle_queued_events(event),
                     None => return Ok(()),
                 },
-                Some(status) = OptionFuture::from(leader_watch.as_ref().map(OpenRequest::replaced)) => return Err(status),
+                Some(status) = OptionFuture::from(leader_watch.as_ref().map(LeaderWatch::replaced)) => return Err(status),
                 message = answers.message() => {
                     let message = message?.ok_or_else(|| Status::unavailable("the node ended the stream"))?;
                     *has_answered = true;

@@ -31,7 +31,7 @@ use crate::{
     debug::debug,
     error::Error,
     permit::Permit,
-    transport::attempt::RetryBudget,
+    transport::retry_budget::RetryBudget,
 };
 
 /// Requests many permits over one gRPC stream, which is far cheaper for client and server than one call per permit. Use it in

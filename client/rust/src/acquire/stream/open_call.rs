@@ -11,7 +11,7 @@ use crate::{
     clock::SleepAwareInstant,
     duration::to_wire,
     error::Error,
-    transport::{attempt::BACKOFF, try_error::TryError},
+    transport::{retry_budget::BACKOFF, try_error::TryError},
 };
 
 /// How much shorter the server's timeout is than the client's, so that the server's response arrives before the client gives up.

@@ -8,8 +8,9 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use super::*;
 use crate::{
+    error::Error,
     runtimes::Runtimes,
-    transport::{security::Security, traffic_class::TrafficClass},
+    transport::{security::Security, timeouts::TRY_TIMEOUT, traffic_class::TrafficClass},
     v1::{AcquirePermitRequest, permit_service_client::PermitServiceClient},
 };
 

@@ -36,7 +36,7 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Http1 {
     connector: Connector,
     /// The connections for permit requests.
-    immediate: Pool,
+    acquire: Pool,
     /// The connections for releases, renewals and other requests, which must not wait behind permit requests.
     control: Pool,
 }
@@ -58,7 +58,7 @@ impl Http1 {
                 .build(connector.clone()),
             runtime: runtime.clone(),
         };
-        Http1 { immediate: pool(&runtimes.acquire), control: pool(&runtimes.control), connector }
+        Http1 { acquire: pool(&runtimes.acquire), control: pool(&runtimes.control), connector }
     }
 
     /// Whether requests to this node go through a network proxy, such as the one in `HTTP_PROXY`.
@@ -87,7 +87,7 @@ impl Http1 {
         if let Some(credentials) = self.connector.credentials_in_requests(node) {
             request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
         }
-        let pool = if traffic_class == TrafficClass::Control { &self.control } else { &self.immediate };
+        let pool = if traffic_class == TrafficClass::Control { &self.control } else { &self.acquire };
         // Dropping this handle aborts the request's task and closes its connection, which cancels the call at the node.
         let exchange = AbortOnDropHandle::new(pool.runtime.spawn(exchange(pool.client.clone(), request)));
         exchange.await.map_err(|_| Status::unavailable("the runtime of the connection has ended"))?
