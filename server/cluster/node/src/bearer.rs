@@ -14,7 +14,7 @@ use http::Response;
 use http_body::{Frame, SizeHint};
 use tokio::task_local;
 use tollgate_limiter::{Token, TokenId};
-use tollgate_replica::call::Call;
+use tollgate_replica::call::{Call, ReplicaError};
 use tonic::body::Body;
 
 task_local! {
@@ -87,6 +87,14 @@ pub async fn serve<E>(
 ) -> Result<Response<Body>, E> {
     let response = BEARER.scope(bearer.clone(), handler).await?;
     Ok(response.map(|body| Body::new(BodyWithBearer { body, bearer })))
+}
+
+/// Runs `work` without the current request's token, for a read that the node needs but that the token may not allow.
+pub async fn without_token<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ReplicaError>> + Send + 'static,
+) -> Result<T, ReplicaError> {
+    // A new task inherits no task-locals. It is cancelled only when the node stops.
+    tokio::spawn(work).await.unwrap_or(Err(ReplicaError::ShuttingDown))
 }
 
 struct BodyWithBearer {

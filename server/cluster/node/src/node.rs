@@ -50,7 +50,7 @@ pub struct Node {
     pub unknown_vendors: UnknownVendors,
     /// Allows only one search at a time for a similar resource name to suggest in a "not found" error. If many workers call a
     /// deleted resource, most of their calls then skip the search.
-    pub nearest_name: Arc<Semaphore>,
+    pub name_suggestion_slot: Arc<Semaphore>,
     /// Cancelled when the node is asked to stop. The node then reports that it is not ready, but still serves. Cancelling
     /// `stopping` cancels this too.
     pub draining: CancellationToken,

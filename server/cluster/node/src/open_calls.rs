@@ -7,13 +7,17 @@ use foldhash::HashMap;
 
 /// Stores a `T` for each call in flight, such as its cancellation handle or its reply channel.
 pub struct OpenCalls<T> {
-    /// Each call's value, and whether the call may wait in the queue. If two calls share an id, the map holds the later call, but
-    /// both count against the limit.
-    by_id: HashMap<u64, (T, bool)>,
+    /// If two calls share an id, the map holds the later call, but both count against the limit.
+    by_id: HashMap<u64, Entry<T>>,
     /// Counts the calls that the leader decides at once, such as releases.
     immediate: CallLimit,
     /// Counts the permit requests that may wait in the queue.
     waiting: CallLimit,
+}
+
+struct Entry<T> {
+    value: T,
+    may_wait: bool,
 }
 
 struct CallLimit {
@@ -43,12 +47,12 @@ impl<T> OpenCalls<T> {
 
     /// Stores a call that `admit` has already counted.
     pub fn insert(&mut self, id: u64, may_wait: bool, value: T) {
-        self.by_id.insert(id, (value, may_wait));
+        self.by_id.insert(id, Entry { value, may_wait });
     }
 
     /// Removes the call with this id and returns its value, if the call is in flight.
     pub fn remove(&mut self, id: u64) -> Option<T> {
-        let (value, may_wait) = self.by_id.remove(&id)?;
+        let Entry { value, may_wait } = self.by_id.remove(&id)?;
         self.limit(may_wait).open -= 1;
         Some(value)
     }
@@ -64,7 +68,7 @@ impl<T> OpenCalls<T> {
     pub fn drain(&mut self) -> impl Iterator<Item = (u64, T)> + use<T> {
         self.immediate.open = 0;
         self.waiting.open = 0;
-        std::mem::take(&mut self.by_id).into_iter().map(|(id, (value, _))| (id, value))
+        std::mem::take(&mut self.by_id).into_iter().map(|(id, entry)| (id, entry.value))
     }
 
     /// Returns how many more calls can be admitted. Calls that may wait in the queue have a separate limit, and are not counted.

@@ -16,14 +16,10 @@ use std::{sync::Arc, time::Duration};
 
 use axum::extract::Request;
 use prometheus_client::registry::Registry;
-use tokio::{
-    sync::{Semaphore, mpsc},
-    task::JoinHandle,
-};
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tollgate_net::{ports::Port, signals::Signals};
 use tollgate_replica::{
-    discovery::ConflictingClusters,
     driver::{self, Beginning, NodeConfig, Running},
     handle::{ReplicaHandle, replica_handle},
     handshake::Expelled,
@@ -41,7 +37,7 @@ use tollgate_net::{
     traces::{Collector, Traces},
 };
 
-use self::{bind::Ports, port::PortsTls};
+use self::{bind::Ports, port::PortsTls, standalone::ConflictCheck};
 use crate::{
     access::{Access, AccessRules, lockout::warn_if_locked_out, port_exposure},
     config::{Config, Listen},
@@ -81,13 +77,6 @@ struct ServedPorts {
     _tls_tasks: Vec<AbortOnDropHandle<()>>,
 }
 
-/// Whether the node must make sure that its configured peers do not form a second cluster.
-enum ConflictCheck {
-    NotNeeded,
-    /// The node has data from running alone. The value tracks which peers, if any, belong to another cluster.
-    Needed(ConflictingClusters),
-}
-
 impl Server {
     /// Starts a node. It listens when this returns, and responds to calls as soon as the cluster has a leader. A node without an
     /// id first waits until it has founded or joined a cluster.
@@ -109,7 +98,7 @@ impl Server {
         let collector = config.traces.clone().map(Collector::new).transpose().map_err(ServerError::Traces)?;
 
         // Find this node's identity. A new node waits here until it has founded or joined a cluster.
-        let (mut data_dir, mut conflict_check) = open_data_dir(&config)?;
+        let (mut data_dir, mut conflict_check) = standalone::open_data_dir(&config)?;
         if let ConflictCheck::Needed(conflicts) = &mut conflict_check {
             ports = standalone::wait_while_conflicting(&config, conflicts, ports, &tls, &metrics).await?;
         }
@@ -141,7 +130,8 @@ impl Server {
 
         // Watch for conflicts between the configuration and the cluster.
         tokio::spawn(reconcile::reconcile(config.clone(), this_member, replica.clone(), transport.dialer()));
-        let conflict_search = spawn_conflict_search(&config, conflict_check, &transport, &replica);
+        let conflict_search =
+            standalone::spawn_conflict_search(&config, conflict_check, transport.dialer(), replica.status());
 
         // Build the state that the services share, and open the ports.
         let router = Router::new(id, replica.clone(), transport.clone());
@@ -164,7 +154,7 @@ impl Server {
             traces,
             unknown_vendors: UnknownVendors::default(),
             definitions: Default::default(),
-            nearest_name: Arc::new(Semaphore::new(1)),
+            name_suggestion_slot: Arc::new(Semaphore::new(1)),
             draining: stopping.child_token(),
             stopping,
         };
@@ -200,11 +190,6 @@ impl Server {
     pub fn threads(&self) -> &Threads {
         self.pool.threads()
     }
-}
-
-fn open_data_dir(config: &Config) -> Result<(DataDir, ConflictCheck), ServerError> {
-    let (data_dir, tracker) = standalone::open_data_dir(config)?;
-    Ok((data_dir, tracker.map_or(ConflictCheck::NotNeeded, ConflictCheck::Needed)))
 }
 
 /// Starts the network between the nodes. The receiver gets the reason if the other nodes expel this node.
@@ -269,22 +254,6 @@ fn warn_about_access(config: &Config, addresses: Listen, replica: &ReplicaHandle
 fn own_peer_address(config: &Config, this_member: &Member) -> String {
     let configured = config.members.iter().find(|member| member.id == this_member.id);
     configured.unwrap_or(this_member).peer_address.clone()
-}
-
-/// Spawns the task that returns the address of a configured peer, if that peer turns out to belong to another cluster.
-fn spawn_conflict_search(
-    config: &Config,
-    conflict_check: ConflictCheck,
-    transport: &Transport,
-    replica: &ReplicaHandle,
-) -> JoinHandle<Option<String>> {
-    let peers = standalone::founder_addresses(config);
-    let dialer = transport.dialer();
-    let status = replica.status();
-    tokio::spawn(async move {
-        let ConflictCheck::Needed(conflicts) = conflict_check else { return None };
-        standalone::find_conflicting_cluster(peers, dialer, conflicts, status).await
-    })
 }
 
 /// The routes of the peer port: the service for other nodes, and a hint for any other caller.

@@ -29,7 +29,11 @@ pub use self::actor::actor_of;
 use self::{catch_up::CatchUp, token_index::TokenIndex};
 use tollgate_net::accept::RemotePeer;
 
-use crate::{bearer::Bearer, router::Router, status::Failure};
+use crate::{
+    bearer::{Bearer, without_token},
+    router::Router,
+    status::Failure,
+};
 
 /// Minimum length of the administrator's secret. The operator chooses this secret, so it could otherwise be weak.
 const SECRET_BYTES_MIN: usize = 32;
@@ -121,7 +125,11 @@ impl Access {
 
     /// Identifies the caller from this node's local state, without waiting. Returns `None` if the request's credential matches no
     /// valid token.
-    pub fn recognize(&self, headers: &HeaderMap, remote_peer: Option<&RemotePeer>) -> Option<Principal> {
+    pub fn identify_locally(
+        &self,
+        headers: &HeaderMap,
+        remote_peer: Option<&RemotePeer>,
+    ) -> Option<Principal> {
         if self.is_disabled() {
             return Some(Principal::Anonymous);
         }
@@ -145,14 +153,14 @@ impl Access {
         if self.rules.required { None } else { Some(Principal::Anonymous) }
     }
 
-    /// Identifies the caller like [`recognize`](Access::recognize). If the credential is unknown, waits until this node has
+    /// Identifies the caller like [`identify_locally`](Access::identify_locally). If the credential is unknown, waits until this node has
     /// applied the leader's log, which may contain a new token, and tries again.
     pub async fn identify(
         &self,
         headers: &HeaderMap,
         remote_peer: Option<&RemotePeer>,
     ) -> Result<Principal, Failure> {
-        if let Some(caller) = self.recognize(headers, remote_peer) {
+        if let Some(caller) = self.identify_locally(headers, remote_peer) {
             return Ok(caller);
         }
         let has_credential = headers.contains_key(AUTHORIZATION)
@@ -160,7 +168,7 @@ impl Access {
         if has_credential {
             self.catch_up.wait().await?;
         }
-        if let Some(caller) = self.recognize(headers, remote_peer) {
+        if let Some(caller) = self.identify_locally(headers, remote_peer) {
             return Ok(caller);
         }
 
@@ -179,9 +187,13 @@ impl Access {
         }
     }
 
-    /// Catches up with the leader's log, then returns the valid token that has this secret. Call it from a newly spawned task. A
-    /// request's own task would attach the request's token to the query to the leader, and that token may lack read permission.
-    pub async fn principal_of(&self, secret: &str) -> Result<Option<Principal>, ReplicaError> {
+    /// Catches up with the leader's log, then returns the valid token that has this secret. The caller needs no permission.
+    pub async fn principal_of(self: &Arc<Self>, secret: String) -> Result<Option<Principal>, ReplicaError> {
+        let access = self.clone();
+        without_token(async move { access.look_up_secret(&secret).await }).await
+    }
+
+    async fn look_up_secret(&self, secret: &str) -> Result<Option<Principal>, ReplicaError> {
         self.catch_up.wait().await?;
         let found = self
             .token_index()
@@ -191,8 +203,14 @@ impl Access {
 
     /// Waits until this node has applied everything that the leader has applied. Fails if the current caller lacks read
     /// permission on all resources.
-    pub async fn catch_up(&self, timeout: Duration) -> Result<(), ReplicaError> {
+    pub async fn catch_up_as_caller(&self, timeout: Duration) -> Result<(), ReplicaError> {
         self.catch_up.query_leader(timeout).await
+    }
+
+    /// Waits until this node has applied everything that the leader has applied. The caller needs no permission.
+    pub async fn catch_up_as_node(self: &Arc<Self>, timeout: Duration) -> Result<(), ReplicaError> {
+        let access = self.clone();
+        without_token(async move { access.catch_up.query_leader(timeout).await }).await
     }
 
     /// Whether no caller can authenticate, because there is neither a configured administrator nor any token.
@@ -247,7 +265,7 @@ mod tests {
         let router = Router::new(1, handle.clone(), Arc::new(NoPeers));
         let access = Access::new(rules, handle.status(), router, Counter::default());
         let headers = header.map(|header| (AUTHORIZATION, HeaderValue::from_static(header)));
-        access.recognize(&headers.into_iter().collect(), None).is_some()
+        access.identify_locally(&headers.into_iter().collect(), None).is_some()
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub fn release_response(
     match outcome(reply)? {
         CommandOutcome::Released(held_for, retries) => Ok(v1::ReleasePermitResponse {
             held_for: Some(duration(held_for)),
-            understood: within_budget(interpretation(), retries),
+            understood: apply_retry_budget(interpretation(), retries),
         }),
         other => Err(Failure::mismatch(&other)),
     }
@@ -85,7 +85,7 @@ pub fn release_response(
 
 /// Applies the retry budget, which caps the fraction of vendor calls that may be retries. If the budget is spent, sets `retry` to
 /// `No` in the node's `interpretation` of the vendor's response. Creates that message if the vendor never responded.
-pub fn within_budget(
+pub fn apply_retry_budget(
     interpretation: Option<v1::ReportFeedbackResponse>,
     retries: Retries,
 ) -> Option<v1::ReportFeedbackResponse> {

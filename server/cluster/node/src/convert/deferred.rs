@@ -102,11 +102,20 @@ fn parse_dead_letter(fields: &mut Fields, wire: &v1::DeadLetter) -> DeadLetter {
     }
 }
 
-/// Converts deferred calls to their wire type. `shows_messages` says whether the reader may see the texts of the errors.
-pub fn calls_to_wire(calls: DeferredCalls, shows_messages: bool) -> v1::DeferredCalls {
+/// Whether the reader may see the error messages of dead letters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ErrorMessages {
+    /// The messages are included.
+    Shown,
+    /// The messages are left empty.
+    Hidden,
+}
+
+/// Converts deferred calls to their wire type.
+pub fn calls_to_wire(calls: DeferredCalls, messages: ErrorMessages) -> v1::DeferredCalls {
     let mut dead_letters = Vec::new();
     for DeadLetter { id, is_unknown, consumer, endpoint, error, message } in calls.dead_letters {
-        let message = if shows_messages { message } else { String::new() };
+        let message = if messages == ErrorMessages::Shown { message } else { String::new() };
         dead_letters.push(v1::DeadLetter { id, is_unknown, consumer, endpoint, error, message });
     }
 

@@ -1,7 +1,5 @@
 //! Converts Tollgate's own access tokens, with which clients authenticate, from and to wire types.
 
-use std::fmt;
-
 use tollgate_definitions::message::{Fields, Invalid, duration};
 use tollgate_limiter::{
     BadName, Credential, Label, Nanos, Permissions, ResourcePattern, SecretHash, Token, TokenName, WallTime,
@@ -15,15 +13,10 @@ const VALID_MAX: Nanos = Nanos::from_secs(100 * 365 * 86_400);
 const RESOURCES_MIN: usize = 1;
 const CONSUMERS_MIN: usize = 0;
 
-/// Creates the error for one invalid field.
-pub fn invalid(field: &str, problem: impl fmt::Display) -> Invalid {
-    Invalid::field(field, problem)
-}
-
 /// Parses and validates a `CreateToken` request. The token's credential is its certificate name, if it has one, or else the
 /// secret whose hash is `hash`.
 pub fn token(request: v1::CreateTokenRequest, hash: SecretHash, now: WallTime) -> Result<Token, Invalid> {
-    let wire = request.token.ok_or_else(|| invalid("token", "is required"))?;
+    let wire = request.token.ok_or_else(|| Invalid::field("token", "is required"))?;
     let mut fields = Fields::default();
     let token = fields.nested("token", |fields| parse_token(fields, wire, hash, now));
     fields.finish(token)

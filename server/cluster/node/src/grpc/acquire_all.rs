@@ -15,8 +15,8 @@ use tonic::metadata::MetadataMap;
 use super::{
     batch::{Batch, BatchResponse},
     permit::check_count,
-    routes::{HttpCall, Routing},
-    rpc::{previous_attempts, queue_wait_max},
+    routes::RouteFinder,
+    rpc::previous_attempts,
 };
 use crate::{
     convert::{acquire::AcquireParser, coalesce, permit::parse_id, session::session},
@@ -42,11 +42,11 @@ pub(super) async fn acquire_all(
     let mut parser = AcquireParser::new(session(metadata)?);
     let arrived = Deadline::now();
     // Fetch the definitions that are needed to derive a request's operation and cost from its URL path.
-    let routing = Routing::load(node, requests.iter()).await;
+    let route_finder = RouteFinder::load(node, requests.iter()).await;
     // Parse the requests, using each index as the call's id. An invalid request gets its own error, and does not fail the batch.
     for (index, request) in requests.into_iter().enumerate() {
         traced.acquire(index as u64, &request);
-        let call = parse_request(node, &routing, &mut parser, request, timeout);
+        let call = parse_request(node, &route_finder, &mut parser, request, timeout);
         match call {
             Ok(mut call) => {
                 call.count_automatic_retries(earlier_attempts);
@@ -111,16 +111,13 @@ fn build_response(
 /// Parses one request of a batch. If it states a URL path, derives missing fields, such as the cost, from that path.
 fn parse_request(
     node: &Node,
-    routing: &Routing,
+    route_finder: &RouteFinder,
     parser: &mut AcquireParser,
-    mut request: v1::AcquirePermitRequest,
+    request: v1::AcquirePermitRequest,
     timeout: Duration,
 ) -> Result<Call, Failure> {
     coalesce::check_in_batch(&request)?;
-    let http = HttpCall::take(&mut request)?;
-    let mut call = parser.read(request, queue_wait_max(timeout))?;
-    routing.apply(node, &mut call, http)?;
-    Ok(call)
+    route_finder.parse_request(node, parser, request, timeout)
 }
 
 /// Holds a batch's decisions until the response is built. If the client cancels the batch before that, dropping this value gives

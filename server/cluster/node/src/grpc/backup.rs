@@ -15,7 +15,7 @@ use tollgate_runtime::clock;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::rpc::{serve_rpc, timeout};
+use super::rpc::{finish_rpc, timeout};
 use crate::{bearer, convert::decision, node::Node, status::Failure};
 
 const BUSY: ReplicaError = ReplicaError::Overloaded { retry_after: Nanos::from_millis(200) };
@@ -38,7 +38,7 @@ impl BackupService for Backups {
         request: Request<v1::ExportBackupRequest>,
     ) -> Result<Response<Pieces>, Status> {
         let result = self.export(request.get_ref().no_quorum, timeout(request.metadata())).await;
-        serve_rpc(&self.node, "ExportBackup", result)
+        finish_rpc(&self.node, "ExportBackup", result)
     }
 
     async fn restore_backup(
@@ -46,7 +46,7 @@ impl BackupService for Backups {
         request: Request<v1::RestoreBackupRequest>,
     ) -> Result<Response<v1::RestoreBackupResponse>, Status> {
         let timeout = timeout(request.metadata());
-        serve_rpc(&self.node, "RestoreBackup", self.restore(request.into_inner(), timeout).await)
+        finish_rpc(&self.node, "RestoreBackup", self.restore(request.into_inner(), timeout).await)
     }
 }
 
@@ -69,7 +69,7 @@ impl Backups {
         }
         let began = clock::monotonic();
         if !no_quorum {
-            self.catch_up_with_leader(timeout).await?;
+            self.node.access.catch_up_as_node(timeout).await?;
         }
         let export_permit = self.exporting.clone().try_acquire_owned().map_err(|_| BUSY)?;
         let mut state = self.node.router.copy_state().await.ok_or(ReplicaError::ShuttingDown)?;
@@ -92,14 +92,6 @@ impl Backups {
         let (file, export_permit) = encoded.await.map_err(|_| ReplicaError::ShuttingDown)??;
         info!(bytes = file.len(), no_quorum, "backup exported");
         Ok(stream_pieces(file, export_permit))
-    }
-
-    /// Catches up with the leader's log. This needs read permission, which the caller may lack. So it runs in a spawned task, which
-    /// does not carry the caller's token.
-    async fn catch_up_with_leader(&self, timeout: Duration) -> Result<(), ReplicaError> {
-        let access = self.node.access.clone();
-        let caught_up = tokio::spawn(async move { access.catch_up(timeout).await });
-        caught_up.await.unwrap_or(Err(ReplicaError::ShuttingDown))
     }
 
     /// Writes one chunk of a backup file to the Raft log. Only the response to the last chunk has a summary of the restore.

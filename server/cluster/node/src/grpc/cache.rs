@@ -11,7 +11,7 @@ use tollgate_replica::call::{Call, Query, Reply};
 use tollgate_runtime::clock::Deadline;
 use tonic::{Request, Response, Status};
 
-use super::rpc::{serve_rpc, timeout};
+use super::rpc::{finish_rpc, timeout};
 use crate::{
     convert::{cache, coalesce, decision},
     node::Node,
@@ -30,7 +30,7 @@ impl CacheService for Cache {
         request: Request<v1::CheckCacheRequest>,
     ) -> Result<Response<v1::CheckCacheResponse>, Status> {
         let result = self.check(request.get_ref(), timeout(request.metadata())).await;
-        serve_rpc(
+        finish_rpc(
             &self.node,
             "CheckCache",
             result.map_err(|failure| failure.with_missing_name(&request.get_ref().resource)),
@@ -42,7 +42,7 @@ impl CacheService for Cache {
         request: Request<v1::ReportWriteRequest>,
     ) -> Result<Response<v1::ReportWriteResponse>, Status> {
         let result = self.report(request.get_ref(), timeout(request.metadata())).await;
-        serve_rpc(
+        finish_rpc(
             &self.node,
             "ReportWrite",
             result.map_err(|failure| failure.with_missing_name(&request.get_ref().resource)),

@@ -12,7 +12,7 @@ use tollgate_replica::{
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::rpc::{serve_rpc, timeout};
+use super::rpc::{finish_rpc, timeout};
 use crate::{bearer::is_restricted, convert::cluster, node::Node, status::Failure};
 
 /// When a client asks a node to remove that same node from the cluster, the leader's reply may never arrive. After applying the
@@ -31,7 +31,7 @@ impl ClusterService for Cluster {
         request: Request<v1::GetClusterRequest>,
     ) -> Result<Response<v1::GetClusterResponse>, Status> {
         let result = self.get(timeout(request.metadata())).await;
-        serve_rpc(&self.node, "GetCluster", result)
+        finish_rpc(&self.node, "GetCluster", result)
     }
 
     async fn get_leader(
@@ -39,7 +39,7 @@ impl ClusterService for Cluster {
         _: Request<v1::GetLeaderRequest>,
     ) -> Result<Response<v1::GetLeaderResponse>, Status> {
         // An empty response, with leader id 0, means that this node knows no leader.
-        serve_rpc(&self.node, "GetLeader", Ok(self.leader().unwrap_or_default()))
+        finish_rpc(&self.node, "GetLeader", Ok(self.leader().unwrap_or_default()))
     }
 
     async fn add_member(
@@ -48,7 +48,7 @@ impl ClusterService for Cluster {
     ) -> Result<Response<v1::AddMemberResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.add(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "AddMember", result)
+        finish_rpc(&self.node, "AddMember", result)
     }
 
     async fn remove_member(
@@ -57,7 +57,7 @@ impl ClusterService for Cluster {
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.remove(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "RemoveMember", result)
+        finish_rpc(&self.node, "RemoveMember", result)
     }
 
     async fn transfer_leadership(
@@ -66,7 +66,7 @@ impl ClusterService for Cluster {
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.transfer(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "TransferLeadership", result)
+        finish_rpc(&self.node, "TransferLeadership", result)
     }
 }
 

@@ -82,7 +82,9 @@ impl Services {
         if request.uri().path().starts_with(HEALTH_SERVICE_PREFIX) {
             return self.dispatch(request);
         }
-        if let Some(caller) = self.access.recognize(request.headers(), RemotePeer::of(request.extensions())) {
+        if let Some(caller) =
+            self.access.identify_locally(request.headers(), RemotePeer::of(request.extensions()))
+        {
             return self.serve_authenticated(caller, request);
         }
         // The credential is missing or unknown. The token may be new, so let `identify` catch up with the leader before it

@@ -62,7 +62,7 @@ pub(super) async fn report(
     let response = match suggest_similar_name(node, &request.resource, deadline.left(), outcome).await? {
         CommandOutcome::Reported(_, retries) => {
             // Tell the client not to retry if too many recent calls were retries.
-            decision::within_budget(response, retries).unwrap_or_default()
+            decision::apply_retry_budget(response, retries).unwrap_or_default()
         }
         other => return Err(Failure::mismatch(&other)),
     };

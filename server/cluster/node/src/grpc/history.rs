@@ -6,7 +6,7 @@ use tollgate_proto::v1::{self, history_service_server::HistoryService};
 use tollgate_replica::call::{Call, Reply};
 use tonic::{Request, Response, Status};
 
-use super::rpc::{serve_rpc, timeout};
+use super::rpc::{finish_rpc, timeout};
 use crate::{
     convert::{audit, history},
     node::Node,
@@ -26,7 +26,7 @@ impl HistoryService for History {
     ) -> Result<Response<v1::GetHistoryResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.get(request.get_ref(), timeout).await;
-        serve_rpc(&self.node, "GetHistory", result)
+        finish_rpc(&self.node, "GetHistory", result)
     }
 
     async fn list_audit_events(
@@ -35,7 +35,7 @@ impl HistoryService for History {
     ) -> Result<Response<v1::ListAuditEventsResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.audit(request.get_ref(), timeout).await;
-        serve_rpc(&self.node, "ListAuditEvents", result)
+        finish_rpc(&self.node, "ListAuditEvents", result)
     }
 }
 

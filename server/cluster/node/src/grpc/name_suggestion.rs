@@ -30,7 +30,7 @@ pub async fn suggest_similar_name<T>(
 
 /// Finds a resource with a similar name. A suggestion is optional, so this gives up if another search is running or a query fails.
 async fn find_similar_name(node: &Node, name: &str, timeout: Duration) -> Option<String> {
-    let _search_permit = node.nearest_name.try_acquire().ok()?;
+    let _search_permit = node.name_suggestion_slot.try_acquire().ok()?;
     let first_segment = name.find('/').map_or("", |end| &name[..=end]);
     let first_letter_bytes = name.chars().next().map_or(0, char::len_utf8);
     let first_letter = &name[..first_letter_bytes];

@@ -9,7 +9,7 @@ use tollgate_proto::v1::{self, overview_service_server::OverviewService};
 use tollgate_replica::call::{Call, ProxyRequest, Reply};
 use tonic::{Request, Response, Status};
 
-use super::rpc::{serve_rpc, timeout};
+use super::rpc::{finish_rpc, timeout};
 use crate::{
     convert::{audit, decision, deferred, overview},
     node::Node,
@@ -32,7 +32,7 @@ impl OverviewService for Overview {
     ) -> Result<Response<v1::GetOverviewResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.get(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "GetOverview", result)
+        finish_rpc(&self.node, "GetOverview", result)
     }
 
     async fn list_alerts(
@@ -40,7 +40,7 @@ impl OverviewService for Overview {
         request: Request<v1::ListAlertsRequest>,
     ) -> Result<Response<v1::ListAlertsResponse>, Status> {
         let result = self.shared.alerts(timeout(request.metadata())).await;
-        serve_rpc(&self.node, "ListAlerts", result.map(|alerts| v1::ListAlertsResponse { alerts }))
+        finish_rpc(&self.node, "ListAlerts", result.map(|alerts| v1::ListAlertsResponse { alerts }))
     }
 
     async fn report_proxy(
@@ -49,7 +49,7 @@ impl OverviewService for Overview {
     ) -> Result<Response<v1::ReportProxyResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.forward_proxy_report(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "ReportProxy", result)
+        finish_rpc(&self.node, "ReportProxy", result)
     }
 
     async fn retry_dead_letters(
@@ -58,7 +58,7 @@ impl OverviewService for Overview {
     ) -> Result<Response<v1::RetryDeadLettersResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.ask_proxies(deferred::retry(request.into_inner()), timeout).await;
-        serve_rpc(&self.node, "RetryDeadLetters", result.map(|()| v1::RetryDeadLettersResponse {}))
+        finish_rpc(&self.node, "RetryDeadLetters", result.map(|()| v1::RetryDeadLettersResponse {}))
     }
 
     async fn change_import(
@@ -67,7 +67,7 @@ impl OverviewService for Overview {
     ) -> Result<Response<v1::ChangeImportResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.ask_proxies(deferred::change_import(request.into_inner()), timeout).await;
-        serve_rpc(&self.node, "ChangeImport", result.map(|()| v1::ChangeImportResponse {}))
+        finish_rpc(&self.node, "ChangeImport", result.map(|()| v1::ChangeImportResponse {}))
     }
 
     async fn claim_refresh(
@@ -76,7 +76,7 @@ impl OverviewService for Overview {
     ) -> Result<Response<v1::ClaimRefreshResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.reserve_refresh_token(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "ClaimRefresh", result)
+        finish_rpc(&self.node, "ClaimRefresh", result)
     }
 
     async fn record_tenant_change(
@@ -84,7 +84,7 @@ impl OverviewService for Overview {
         request: Request<v1::RecordTenantChangeRequest>,
     ) -> Result<Response<v1::RecordTenantChangeResponse>, Status> {
         let result = self.audit_tenant_change(request.get_ref(), timeout(request.metadata())).await;
-        serve_rpc(&self.node, "RecordTenantChange", result)
+        finish_rpc(&self.node, "RecordTenantChange", result)
     }
 }
 

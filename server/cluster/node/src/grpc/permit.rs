@@ -20,8 +20,8 @@ use super::{
     connection_wait_limit::ConnectionWaitLimit,
     feedback::{self, Interpretation},
     name_suggestion::suggest_similar_name,
-    routes::{HttpCall, Routing},
-    rpc::{previous_attempts, queue_wait_max, serve_rpc, timeout, timeout_with_wait},
+    routes::{HttpCall, RouteFinder},
+    rpc::{finish_rpc, previous_attempts, queue_wait_max, timeout, timeout_with_wait},
     stream::{self, Answers},
     work_report,
 };
@@ -68,8 +68,8 @@ impl Permits {
         let traced = TracedAcquire::begin(&self.node.traces, metadata.as_ref(), &request);
         let wait_slot = self.connection_wait_limit.enter(remote_peer.map(RemotePeer::address), max_wait);
         // Fetch the definitions that are needed to derive the request's operation and cost from its URL path.
-        let routing = Routing::load(&self.node, [&request].into_iter()).await;
-        let call = self.parse_acquire(metadata, &routing, request, timeout);
+        let route_finder = RouteFinder::load(&self.node, [&request].into_iter()).await;
+        let call = self.parse_acquire(metadata, &route_finder, request, timeout);
 
         let result = match (call, wait_slot) {
             // Keep `_wait_slot` until the leader has decided, so that the request counts against its connection's limit.
@@ -84,21 +84,21 @@ impl Permits {
         if let Some(traced) = traced {
             traced.end(result.as_ref());
         }
-        serve_rpc(&self.node, "AcquirePermit", result)
+        finish_rpc(&self.node, "AcquirePermit", result)
     }
 
     /// Parses a unary request. If it states a URL path, derives missing fields, such as the cost, from that path.
     fn parse_acquire(
         &self,
         metadata: &MetadataMap,
-        routing: &Routing,
+        route_finder: &RouteFinder,
         mut request: v1::AcquirePermitRequest,
         timeout: Duration,
     ) -> Result<Call, Failure> {
         check_size(&request)?;
         let http = HttpCall::take(&mut request)?;
         let mut call = AcquireParser::new(session(metadata)?).read(request, queue_wait_max(timeout))?;
-        routing.apply(&self.node, &mut call, http)?;
+        route_finder.apply(&self.node, &mut call, http)?;
         Ok(call)
     }
 }
@@ -126,7 +126,7 @@ impl PermitService for Permits {
             }
             Err(too_many_waiting) => Err(too_many_waiting),
         };
-        serve_rpc(&self.node, "AcquirePermits", result)
+        finish_rpc(&self.node, "AcquirePermits", result)
     }
 
     async fn renew_permit(
@@ -138,7 +138,7 @@ impl PermitService for Permits {
             Ok(()) => renew(&self.node, request.into_inner(), timeout).await,
             Err(invalid) => Err(invalid.into()),
         };
-        serve_rpc(&self.node, "RenewPermit", result)
+        finish_rpc(&self.node, "RenewPermit", result)
     }
 
     async fn heartbeat(
@@ -146,7 +146,7 @@ impl PermitService for Permits {
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
         let result = forward_heartbeat(&self.node, request.get_ref(), timeout(request.metadata())).await;
-        serve_rpc(&self.node, "Heartbeat", result)
+        finish_rpc(&self.node, "Heartbeat", result)
     }
 
     async fn release_permit(
@@ -165,7 +165,7 @@ impl PermitService for Permits {
         if let Some(traced) = traced {
             traced.end(result.as_ref());
         }
-        serve_rpc(&self.node, "ReleasePermit", result)
+        finish_rpc(&self.node, "ReleasePermit", result)
     }
 
     async fn report_feedback(
@@ -177,7 +177,7 @@ impl PermitService for Permits {
             Ok(()) => feedback::report(&self.node, request.into_inner(), timeout).await,
             Err(invalid) => Err(invalid.into()),
         };
-        serve_rpc(&self.node, "ReportFeedback", result)
+        finish_rpc(&self.node, "ReportFeedback", result)
     }
 
     async fn report_work(
@@ -186,7 +186,7 @@ impl PermitService for Permits {
     ) -> Result<Response<v1::ReportWorkResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = work_report::count(&self.node, request.get_ref(), timeout).await;
-        serve_rpc(&self.node, "ReportWork", result)
+        finish_rpc(&self.node, "ReportWork", result)
     }
 
     async fn invalidate_results(
@@ -195,7 +195,7 @@ impl PermitService for Permits {
     ) -> Result<Response<v1::InvalidateResultsResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = invalidate(&self.node, request.get_ref(), timeout).await;
-        serve_rpc(&self.node, "InvalidateResults", result)
+        finish_rpc(&self.node, "InvalidateResults", result)
     }
 
     type StreamPermitsStream = Answers;
@@ -212,7 +212,7 @@ impl PermitService for Permits {
             }
             Err(invalid) => Err(invalid.into()),
         };
-        serve_rpc(&self.node, "StreamPermits", answers)
+        finish_rpc(&self.node, "StreamPermits", answers)
     }
 }
 

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     name_suggestion::suggest_similar_name,
-    rpc::{serve_rpc, timeout},
+    rpc::{finish_rpc, timeout},
 };
 use crate::{convert::plan, node::Node, status::Failure};
 
@@ -25,7 +25,7 @@ impl PlanningService for Plans {
     ) -> Result<Response<v1::EstimateWorkResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.estimate(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "EstimateWork", result)
+        finish_rpc(&self.node, "EstimateWork", result)
     }
 }
 

@@ -12,16 +12,17 @@ use tollgate_limiter::{
     UpdateResource,
 };
 use tollgate_proto::v1::{self, resource_service_server::ResourceService};
-use tollgate_replica::call::{Call, Query, ReplicaError, Reply};
+use tollgate_replica::call::{Call, Query, Reply};
 use tollgate_runtime::clock::Deadline;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::{
     name_suggestion::suggest_similar_name,
-    rpc::{serve_rpc, timeout},
+    rpc::{finish_rpc, timeout},
 };
 use crate::{
+    bearer::without_token,
     convert::{availability, decision, resource, usage},
     node::Node,
     status::Failure,
@@ -43,7 +44,7 @@ impl ResourceService for Resources {
     ) -> Result<Response<v1::Resource>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.create(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "CreateResource", result)
+        finish_rpc(&self.node, "CreateResource", result)
     }
 
     async fn get_resource(
@@ -54,7 +55,7 @@ impl ResourceService for Resources {
         let name = request.get_ref().name.clone();
         let result = self.get(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "GetResource", result)
+        finish_rpc(&self.node, "GetResource", result)
     }
 
     async fn list_resources(
@@ -63,7 +64,7 @@ impl ResourceService for Resources {
     ) -> Result<Response<v1::ListResourcesResponse>, Status> {
         let timeout = timeout(request.metadata());
         let result = self.list(request.into_inner(), timeout).await;
-        serve_rpc(&self.node, "ListResources", result)
+        finish_rpc(&self.node, "ListResources", result)
     }
 
     async fn update_resource(
@@ -75,7 +76,7 @@ impl ResourceService for Resources {
             request.get_ref().resource.as_ref().map(|resource| resource.name.clone()).unwrap_or_default();
         let result = self.update(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "UpdateResource", result)
+        finish_rpc(&self.node, "UpdateResource", result)
     }
 
     async fn delete_resource(
@@ -86,7 +87,7 @@ impl ResourceService for Resources {
         let name = request.get_ref().name.clone();
         let result = self.delete(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "DeleteResource", result)
+        finish_rpc(&self.node, "DeleteResource", result)
     }
 
     async fn pause_resource(
@@ -97,7 +98,7 @@ impl ResourceService for Resources {
         let name = request.get_ref().name.clone();
         let result = self.pause(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "PauseResource", result)
+        finish_rpc(&self.node, "PauseResource", result)
     }
 
     async fn resume_resource(
@@ -108,7 +109,7 @@ impl ResourceService for Resources {
         let name = request.get_ref().name.clone();
         let result = self.resume(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "ResumeResource", result)
+        finish_rpc(&self.node, "ResumeResource", result)
     }
 
     async fn set_key_state(
@@ -119,7 +120,7 @@ impl ResourceService for Resources {
         let name = request.get_ref().name.clone();
         let result = self.change_key(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "SetKeyState", result)
+        finish_rpc(&self.node, "SetKeyState", result)
     }
 
     async fn get_resource_usage(
@@ -130,7 +131,7 @@ impl ResourceService for Resources {
         let name = request.get_ref().name.clone();
         let result = self.usage(request.into_inner(), timeout).await;
         let result = suggest_similar_name(&self.node, &name, timeout, result).await;
-        serve_rpc(&self.node, "GetResourceUsage", result)
+        finish_rpc(&self.node, "GetResourceUsage", result)
     }
 }
 
@@ -228,9 +229,8 @@ impl Resources {
     ) -> Result<Option<Box<StoredResource>>, Failure> {
         let router = self.node.router.clone();
         let query = Query::Resource(name.clone());
-        // Read it in a separate task, which does not carry the caller's token, because that token may lack read permission.
-        let read = tokio::spawn(async move { router.call(Call::Query(query), timeout).await });
-        match read.await.unwrap_or(Err(ReplicaError::ShuttingDown))? {
+        // The caller may be allowed to update the resource, but not to read it.
+        match without_token(async move { router.call(Call::Query(query), timeout).await }).await? {
             Reply::Resource(stored) => Ok(stored),
             other => Err(Failure::mismatch(&other)),
         }

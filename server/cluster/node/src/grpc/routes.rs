@@ -1,8 +1,8 @@
 //! Derives the operation, subject and cost of a permit request from the HTTP `method` and `path` of its vendor call.
 //!
 //! A vendor's preset has a table of routes. A route says, for example, that `POST /search` is the operation `search` and costs 2.
-//! The node looks routes up so that clients need no copy of that table. A handler calls `Routing::load` once per message, and
-//! then `HttpCall::take` and `Routing::apply` for each request. This file finds the route, and `route_fields.rs` fills in the fields.
+//! The node looks routes up so that clients need no copy of that table. A handler calls `RouteFinder::load` once per message, and
+//! then `parse_request` for each request. This file finds the route, and `route_fields.rs` fills in the fields.
 //!
 //! The path may hold secrets and personal data, so only the fields that are derived from it leave this module.
 
@@ -10,24 +10,17 @@ use std::{mem, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use http::Method;
-use tokio::time::Instant;
 use tollgate_definitions::{message::Invalid, text::visible};
-use tollgate_limiter::{Acquire, Command, FromRoute, Label, LogVersion, Resource, ResourceName};
+use tollgate_limiter::{Acquire, Command, FromRoute, Label, LogVersion, ResourceName};
 use tollgate_proto::v1;
-use tollgate_replica::call::{Call, Query, ReplicaError, Reply};
+use tollgate_replica::call::Call;
 use tollgate_vendors::route::{Match, Routes, endpoint, method_override};
 
-use super::route_fields::fill_from_route;
-use crate::{definition_cache::DefinitionCache, node::Node, status::Failure};
+use super::{route_fields::fill_from_route, rpc::queue_wait_max};
+use crate::{convert::acquire::AcquireParser, definition_cache::Lookup, node::Node, status::Failure};
 
 /// The bound of `AcquirePermitRequest.path`.
 pub const PATH_BYTES_MAX: usize = 8 << 10;
-
-/// A cached definition is read again after this time.
-const FRESH_FOR: Duration = Duration::from_secs(1);
-
-/// Timeout for fetching a resource's definition. A `StreamPermits` stream sends no responses while it waits.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The method and the path of a request.
 pub struct HttpCall {
@@ -84,19 +77,16 @@ impl HttpCall {
     }
 }
 
-/// The definitions that the requests of one message need, sorted by resource name.
+/// Finds the routes for the requests of one message. It holds the definitions of their resources, sorted by name.
 #[derive(Default)]
-pub struct Routing(Vec<(ResourceName, Lookup)>);
+pub struct RouteFinder(Vec<(ResourceName, Lookup)>);
 
-/// A resource's definition, or `None` if there is no such resource.
-type Lookup = Result<Option<Arc<Resource>>, ReplicaError>;
-
-impl Routing {
+impl RouteFinder {
     /// Gets the definitions of the resources that `requests` name together with a path.
     pub async fn load<'r>(
         node: &Node,
         requests: impl Iterator<Item = &'r v1::AcquirePermitRequest>,
-    ) -> Routing {
+    ) -> RouteFinder {
         let mut names = Vec::new();
         for request in requests.filter(|request| !request.path.is_empty()) {
             names.push(&request.resource);
@@ -105,17 +95,31 @@ impl Routing {
             }
         }
         if names.is_empty() {
-            return Routing::default();
+            return RouteFinder::default();
         }
         names.sort_unstable();
         names.dedup();
 
         // Invalid names are skipped here, and rejected when their requests are parsed.
         let names = names.into_iter().filter_map(|name| ResourceName::new(&visible(name)).ok());
-        let lookups: Vec<_> = names.map(|name| cached_definition(node, name)).collect();
+        let lookups: Vec<_> = names.map(|name| look_up(node, name)).collect();
         let mut found = Box::pin(join_all(lookups)).await;
         found.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
-        Routing(found)
+        RouteFinder(found)
+    }
+
+    /// Parses a request whose RPC has `timeout` left. If it states a URL path, derives its missing fields from that path.
+    pub fn parse_request(
+        &self,
+        node: &Node,
+        parser: &mut AcquireParser,
+        mut request: v1::AcquirePermitRequest,
+        timeout: Duration,
+    ) -> Result<Call, Failure> {
+        let http = HttpCall::take(&mut request)?;
+        let mut call = parser.read(request, queue_wait_max(timeout))?;
+        self.apply(node, &mut call, http)?;
+        Ok(call)
     }
 
     /// Completes a parsed request from the route of `http`. Fails if the definition could not be read, because the call would
@@ -194,36 +198,7 @@ impl Routing {
     }
 }
 
-/// Returns a resource's definition from the node's cache, or fetches and caches it. Uses a stale entry if the fetch fails.
-async fn cached_definition(node: &Node, name: ResourceName) -> (ResourceName, Lookup) {
-    let DefinitionCache(cache) = &node.definitions;
-    let now = Instant::now();
-    // Only the first request that finds a stale entry reads the definition again. Concurrent requests use the stale entry.
-    let mut stale = None;
-    if let Some((read_at, resource)) = cache.lock().get_mut(&name) {
-        if now - *read_at < FRESH_FOR {
-            return (name, Ok(Some(resource.clone())));
-        }
-        *read_at = now;
-        stale = Some(resource.clone());
-    }
-
-    // The query carries no token: a token that may acquire permits need not be allowed to read definitions.
-    let found =
-        match node.router.call_local_first(Call::Query(Query::Resource(name.clone())), READ_TIMEOUT).await {
-            Ok(Reply::Resource(Some(stored))) => {
-                let resource = Arc::new(stored.resource);
-                cache.lock().put(name.clone(), (now, resource.clone()));
-                Ok(Some(resource))
-            }
-            // The resource does not exist, or no longer does.
-            Ok(_) => {
-                cache.lock().pop(&name);
-                Ok(None)
-            }
-            Err(_) if stale.is_some() => Ok(stale),
-            // Report any failure as `NoLeader`, which tells the client that its request was not executed and is safe to retry.
-            Err(_) => Err(ReplicaError::NoLeader),
-        };
-    (name, found)
+async fn look_up(node: &Node, name: ResourceName) -> (ResourceName, Lookup) {
+    let lookup = node.definitions.get_or_fetch(&node.router, &name).await;
+    (name, lookup)
 }

@@ -78,7 +78,7 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 
 /// Converts a call's result into a response or an error status. Counts the call in the metrics, and names the current leader in
 /// the response metadata.
-pub fn serve_rpc<T>(
+pub fn finish_rpc<T>(
     node: &Node,
     method: &'static str,
     result: Result<T, Failure>,

@@ -20,8 +20,8 @@ use super::{
     batch::BatchResponse,
     feedback::{self, Interpretation},
     permit::{check_count, parse_release, release},
-    routes::{HttpCall, Routing},
-    rpc::{TIMEOUT_DEFAULT, TIMEOUT_MAX, queue_wait_max},
+    routes::RouteFinder,
+    rpc::{TIMEOUT_DEFAULT, TIMEOUT_MAX},
     stream_calls::StreamCalls,
 };
 use crate::{
@@ -91,7 +91,7 @@ enum Phase {
 /// The state that the calls of one message share.
 struct MessageContext {
     parser: AcquireParser,
-    routing: Routing,
+    route_finder: RouteFinder,
     /// The rules for reading the vendor responses in releases.
     rules: HashMap<PermitId, FeedbackRules>,
     /// The node's interpretations of those responses, by the id of the call.
@@ -159,12 +159,12 @@ impl StreamState {
         check_message(&message).map_err(|invalid| Failure::from(invalid).into_status())?;
 
         // Fetch the definitions and feedback rules once for the whole message.
-        let routing = Routing::load(&self.node, message.calls.iter().filter_map(as_acquire)).await;
+        let route_finder = RouteFinder::load(&self.node, message.calls.iter().filter_map(as_acquire)).await;
         let released_permits = message.calls.iter().filter_map(released_with_feedback).collect();
         let rules = feedback::fetch_local_rules(&self.node, released_permits).await;
         let mut context = MessageContext {
             parser: AcquireParser::new(self.session.clone()),
-            routing,
+            route_finder,
             rules,
             interpretations: HashMap::new(),
         };
@@ -172,14 +172,14 @@ impl StreamState {
         let arrived = Deadline::now();
         for call in message.calls {
             let id = call.id;
-            self.in_flight.trace(id, call.call.as_ref());
+            self.in_flight.begin_span(id, call.call.as_ref());
             match self.admit_call(call, arrived, &mut context) {
                 Ok(routed) => batch.extend(routed),
                 Err(failure) => self.in_flight.refuse(id, failure),
             }
         }
         if !batch.is_empty() {
-            self.in_flight.open(&self.node, batch, context.interpretations);
+            self.in_flight.start_batch(&self.node, batch, context.interpretations);
         }
         for id in message.cancelled {
             self.in_flight.cancel(id);
@@ -203,11 +203,8 @@ impl StreamState {
                 self.start_single_release(call.id, request, timeout)?;
                 return Ok(None);
             }
-            Some(stream_call::Call::Acquire(mut request)) => {
-                let http = HttpCall::take(&mut request)?;
-                let mut call = context.parser.read(request, queue_wait_max(timeout))?;
-                context.routing.apply(&self.node, &mut call, http)?;
-                call
+            Some(stream_call::Call::Acquire(request)) => {
+                context.route_finder.parse_request(&self.node, &mut context.parser, request, timeout)?
             }
             Some(stream_call::Call::Renew(request)) => permit::renew(&request)?,
             Some(stream_call::Call::Release(request)) => {
@@ -242,7 +239,7 @@ impl StreamState {
             let answer = release(&node, request, earlier_attempts, timeout).await.map(Answer::Released);
             BatchResponse { id, may_wait, answer }
         };
-        self.in_flight.open_single(id, released.boxed());
+        self.in_flight.start_single(id, released.boxed());
         Ok(())
     }
 }

@@ -68,7 +68,7 @@ impl StreamCalls {
     }
 
     /// Starts the trace span of a call that has just arrived. Call it before the call is sent to the leader or rejected.
-    pub fn trace(&mut self, id: u64, call: Option<&stream_call::Call>) {
+    pub fn begin_span(&mut self, id: u64, call: Option<&stream_call::Call>) {
         self.traced.begin(id, call);
     }
 
@@ -100,7 +100,7 @@ impl StreamCalls {
 
     /// Sends calls to the leader in one batch. Each must have been counted with `admit`.
     /// `interpretations` has the node's reading of the vendor's response in each release, by call id.
-    pub fn open(
+    pub fn start_batch(
         &mut self,
         node: &Arc<Node>,
         calls: Vec<RoutedCall>,
@@ -116,7 +116,7 @@ impl StreamCalls {
 
     /// Starts a call on its own instead of in a batch. Use it for a call that takes several steps, such as a release whose
     /// feedback rules must come from the leader. The call must not wait in the queue, and `admit` must already have counted it.
-    pub fn open_single(&mut self, id: u64, call: BoxFuture<'static, BatchResponse>) {
+    pub fn start_single(&mut self, id: u64, call: BoxFuture<'static, BatchResponse>) {
         let (handle, registration) = AbortHandle::new_pair();
         self.single.push(Abortable::new(call, registration));
         let may_wait = false;

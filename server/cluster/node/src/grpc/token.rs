@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use tollgate_definitions::message::Invalid;
 use tollgate_limiter::{Command, CommandOutcome, Credential, ResourceName, TokenName};
 use tollgate_proto::v1::{self, token_service_server::TokenService};
-use tollgate_replica::call::ReplicaError;
 use tollgate_runtime::clock;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::rpc::{serve_rpc, timeout};
+use super::rpc::{finish_rpc, timeout};
 use crate::{
     access::{Principal, secret},
     convert::{decision, token},
@@ -29,7 +29,7 @@ impl TokenService for Tokens {
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         let timeout = timeout(request.metadata());
-        serve_rpc(&self.node, "CreateToken", self.create(request.into_inner(), timeout).await)
+        finish_rpc(&self.node, "CreateToken", self.create(request.into_inner(), timeout).await)
     }
 
     async fn list_tokens(
@@ -37,7 +37,7 @@ impl TokenService for Tokens {
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let timeout = timeout(request.metadata());
-        serve_rpc(&self.node, "ListTokens", self.list(timeout).await)
+        finish_rpc(&self.node, "ListTokens", self.list(timeout).await)
     }
 
     async fn revoke_token(
@@ -45,14 +45,14 @@ impl TokenService for Tokens {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let timeout = timeout(request.metadata());
-        serve_rpc(&self.node, "RevokeToken", self.revoke(request.into_inner(), timeout).await)
+        finish_rpc(&self.node, "RevokeToken", self.revoke(request.into_inner(), timeout).await)
     }
 
     async fn check_token(
         &self,
         request: Request<v1::CheckTokenRequest>,
     ) -> Result<Response<v1::CheckTokenResponse>, Status> {
-        serve_rpc(&self.node, "CheckToken", self.check(request.into_inner()).await)
+        finish_rpc(&self.node, "CheckToken", self.check(request.into_inner()).await)
     }
 }
 
@@ -90,11 +90,7 @@ impl Tokens {
     /// Returns the quota (`share_percent`) that the tokens of a team share. The team's newest unexpired token sets this quota.
     /// Returns `None` if the team has no unexpired token.
     async fn share_of_team(&self, team: &TokenName, timeout: Duration) -> Result<Option<u32>, Failure> {
-        // Catch up with the leader's log. This needs read permission, which a caller that creates tokens may lack. So it runs in
-        // a spawned task, which does not carry the caller's token.
-        let access = self.node.access.clone();
-        let caught_up = tokio::spawn(async move { access.catch_up(timeout).await }).await;
-        caught_up.unwrap_or(Err(ReplicaError::ShuttingDown))?;
+        self.node.access.catch_up_as_node(timeout).await?;
         let tokens = self.node.status.borrow().tokens.clone();
         let now = clock::wall();
         let team_tokens =
@@ -105,7 +101,7 @@ impl Tokens {
     /// Lists the unexpired tokens from this node's state, after catching up with the leader's log. Catching up sends a query to
     /// the leader, which also checks the caller's permission.
     async fn list(&self, timeout: Duration) -> Result<v1::ListTokensResponse, Failure> {
-        self.node.access.catch_up(timeout).await?;
+        self.node.access.catch_up_as_caller(timeout).await?;
         let tokens = self.node.status.borrow().tokens.clone();
         let now = clock::wall();
         let valid = tokens.iter().filter(|(_, token)| !token.has_ended(now));
@@ -117,7 +113,7 @@ impl Tokens {
         request: v1::RevokeTokenRequest,
         timeout: Duration,
     ) -> Result<v1::RevokeTokenResponse, Failure> {
-        let name = TokenName::new(&request.name).map_err(|problem| token::invalid("name", problem))?;
+        let name = TokenName::new(&request.name).map_err(|problem| Invalid::field("name", problem))?;
         let outcome = self.command(Command::RevokeToken(name), timeout).await;
         match outcome.map_err(|failure| failure.with_missing_name(&request.name))? {
             CommandOutcome::TokenRevoked => {
@@ -134,14 +130,10 @@ impl Tokens {
         let v1::CheckTokenRequest { secret, resource } = request;
         let resource = match resource.as_str() {
             "" => None,
-            name => Some(ResourceName::new(name).map_err(|problem| token::invalid("resource", problem))?),
+            name => Some(ResourceName::new(name).map_err(|problem| Invalid::field("resource", problem))?),
         };
 
-        // Look the token up in a separate task, which does not carry the caller's token, because that token may lack read
-        // permission.
-        let access = self.node.access.clone();
-        let found = tokio::spawn(async move { access.principal_of(&secret).await }).await;
-        let bearer = match found.unwrap_or(Err(ReplicaError::ShuttingDown))? {
+        let bearer = match self.node.access.principal_of(secret).await? {
             Some(Principal::Bearer(bearer)) => bearer,
             Some(Principal::Administrator) => {
                 let asks_only_to_read = resource.is_none();

@@ -2,6 +2,7 @@
 //! uncompressed gRPC message.
 
 use std::{
+    mem,
     pin::Pin,
     task::{Context, Poll},
 };
@@ -65,9 +66,10 @@ async fn next_frame(body: &mut Body) -> Result<Option<Bytes>, Status> {
 }
 
 /// The body of a response: one message, then trailers with the status OK.
-pub(super) struct ResponseBody {
-    message: Option<Bytes>,
-    trailers_sent: bool,
+pub(super) enum ResponseBody {
+    BeforeMessage(Bytes),
+    BeforeTrailers,
+    Ended,
 }
 
 impl ResponseBody {
@@ -79,7 +81,7 @@ impl ResponseBody {
         // The cast is safe: every part of the response has a size limit far below 4 GiB, including a stored vendor call result.
         bytes.put_u32(length as u32);
         message.encode_raw(&mut bytes);
-        ResponseBody { message: Some(bytes.into()), trailers_sent: false }
+        ResponseBody::BeforeMessage(bytes.into())
     }
 }
 
@@ -91,19 +93,22 @@ impl http_body::Body for ResponseBody {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(message) = self.message.take() {
-            return Poll::Ready(Some(Ok(Frame::data(message))));
-        }
-        if self.trailers_sent {
-            return Poll::Ready(None);
-        }
-        self.trailers_sent = true;
-        let mut trailers = HeaderMap::with_capacity(1);
-        trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+        let frame = match mem::replace(&mut *self, ResponseBody::Ended) {
+            ResponseBody::BeforeMessage(message) => {
+                *self = ResponseBody::BeforeTrailers;
+                Frame::data(message)
+            }
+            ResponseBody::BeforeTrailers => {
+                let mut trailers = HeaderMap::with_capacity(1);
+                trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+                Frame::trailers(trailers)
+            }
+            ResponseBody::Ended => return Poll::Ready(None),
+        };
+        Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.trailers_sent
+        matches!(self, ResponseBody::Ended)
     }
 }

@@ -24,7 +24,7 @@ pub async fn refuse_cross_site(State(state): State<SharedState>, request: Reques
 
 /// Returns an error status if a gRPC call comes from a web page of another site. gRPC uses POST, for which browsers always send
 /// `Origin`, so a call without that header comes from a program and needs no further check.
-pub fn denied_grpc<B>(node: &Node, request: &Request<B>) -> Option<Status> {
+pub fn cross_site_grpc_error<B>(node: &Node, request: &Request<B>) -> Option<Status> {
     if request.headers().contains_key(header::ORIGIN) { cross_site_error(node, request) } else { None }
 }
 

@@ -121,7 +121,7 @@ impl Service<Request<Body>> for Services {
         if !is_grpc(&request) {
             return Box::pin(self.web.clone().oneshot(request));
         }
-        match browser::denied_grpc(&self.node, &request) {
+        match browser::cross_site_grpc_error(&self.node, &request) {
             Some(status) => Box::pin(ready(Ok(status.into_http()))),
             None => self.grpc.call(request),
         }

@@ -5,12 +5,14 @@
 //! replica's thread copies its state at most once a second, and answers one small query per request.
 
 mod alerts;
+mod conditions;
 mod instances;
 mod page;
 mod proxies;
 mod quotas;
 pub mod request;
 mod snapshot;
+mod troubles;
 
 use std::{
     sync::{Arc, Weak},
@@ -89,10 +91,7 @@ impl SharedOverview {
         timeout: Duration,
     ) -> Result<T, Failure> {
         let deadline = Deadline::after(timeout);
-        // Catch up with the leader's log. This needs read permission on all resources, which the caller may lack. So it runs in a
-        // spawned task, which does not carry the caller's token.
-        let access = self.node.access.clone();
-        join_task(tokio::spawn(async move { access.catch_up(timeout).await })).await??;
+        self.node.access.catch_up_as_node(timeout).await?;
         let token = bearer::token().map(|id| self.token_if_allowed_to_read(id)).transpose()?;
         let reading = async {
             let cache = self.cache.clone().lock_owned().await;

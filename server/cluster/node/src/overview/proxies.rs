@@ -5,7 +5,10 @@ use tollgate_limiter::{ResourceName, Token};
 use tollgate_proto::v1::{self, ProxyOverview};
 use tollgate_replica::call::{ProxyReport, ProxyUpstream};
 
-use crate::convert::{deferred::calls_to_wire, usage::proxy_detail};
+use crate::convert::{
+    deferred::{ErrorMessages, calls_to_wire},
+    usage::proxy_detail,
+};
 
 /// Maximum number of proxy rows in one response.
 const PROXY_ROWS_MAX: usize = 1_000;
@@ -35,9 +38,10 @@ pub fn select(
     upstreams.sort_by_key(|(_, upstream)| upstream.problem.is_empty());
     upstreams.truncate(PROXY_ROWS_MAX);
 
-    let shows_messages = token.is_none_or(|token| token.permissions.administration);
+    let may_administer = token.is_none_or(|token| token.permissions.administration);
+    let messages = if may_administer { ErrorMessages::Shown } else { ErrorMessages::Hidden };
     let mut rows: Vec<_> =
-        upstreams.into_iter().map(|(report, upstream)| proxy_row(report, upstream, shows_messages)).collect();
+        upstreams.into_iter().map(|(report, upstream)| proxy_row(report, upstream, messages)).collect();
     clear_excess_lists(&mut rows);
     rows
 }
@@ -61,10 +65,9 @@ fn clear_excess_lists(rows: &mut [ProxyOverview]) {
 
 /// The rows of all proxies that the token covers, without the texts of errors.
 pub fn all_proxies(reports: &[ProxyReport], token: Option<&Token>) -> Vec<ProxyOverview> {
-    let shows_messages = false;
     covered_upstreams(reports, token)
         .into_iter()
-        .map(|(report, upstream)| proxy_row(report, upstream, shows_messages))
+        .map(|(report, upstream)| proxy_row(report, upstream, ErrorMessages::Hidden))
         .collect()
 }
 
@@ -84,8 +87,8 @@ fn covered_upstreams<'a>(
     covered
 }
 
-/// Builds the row for one upstream of a proxy. The error messages of deferred calls are included only if `shows_messages` is set.
-fn proxy_row(report: &ProxyReport, upstream: &ProxyUpstream, shows_messages: bool) -> ProxyOverview {
+/// Builds the row for one upstream of a proxy.
+fn proxy_row(report: &ProxyReport, upstream: &ProxyUpstream, messages: ErrorMessages) -> ProxyOverview {
     let ProxyUpstream { resource, calls, cached, waiting, longest_wait, problem, failures, deferred, .. } =
         upstream.clone();
     let tenants = upstream.failing_tenants.iter().take(FAILING_TENANTS_MAX);
@@ -107,7 +110,7 @@ fn proxy_row(report: &ProxyReport, upstream: &ProxyUpstream, shows_messages: boo
             problem,
             detail,
             failures,
-            deferred: deferred.map(|calls| calls_to_wire(*calls, shows_messages)),
+            deferred: deferred.map(|calls| calls_to_wire(*calls, messages)),
             failing_tenant_count: upstream.failing_tenant_count,
             failing_tenants: tenants.collect(),
             cause: upstream.cause.clone(),

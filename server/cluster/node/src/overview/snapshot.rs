@@ -14,24 +14,29 @@ use std::{
 
 use tollgate_definitions::message::duration;
 use tollgate_history::QuotaUsers;
-use tollgate_limiter::{
-    ClusterTime, CounterFigures, DenialReason, ResourceFigures, ResourceName, ResourcesCopy,
-};
+use tollgate_limiter::{ClusterTime, ResourceFigures, ResourceName, ResourcesCopy};
 use tollgate_presentation::{
     alerts::{FullLimit, Quota},
     health::STORAGE_FULL,
     overview::{Summary, row, template_row},
-    why::{NEAR_PERCENT, SOON},
 };
 use tollgate_proto::v1::{
     ConsumerFigures, GetResourceUsageResponse, GrantState, InstancesOverview, ResourceOverview,
 };
 use tollgate_replica::{
-    call::{Activity, Blocker, Delays, FailedCalls, ProxyReport, ProxyUpstream, QueueSummary, Troubles},
+    call::{Activity, Blocker, Delays, FailedCalls, ProxyReport, QueueSummary, Troubles},
     replica::Figures,
 };
 
-use super::quotas::quotas;
+use super::{
+    conditions::{
+        full_limit, has_long_vendor_wait, has_open_circuit, is_paused_by_operator, may_need_attention,
+    },
+    quotas::quotas,
+    troubles::{
+        only_template_upstreams, reports_problem_for_instance, resources_with_backlog, troubles_by_resource,
+    },
+};
 use crate::convert::usage::{self, SCOPE_VALUES};
 
 /// Maximum number of held slots that are counted for a resource's row in the overview.
@@ -327,110 +332,4 @@ impl RowSource {
         }
         usage
     }
-}
-
-/// Whether the whole resource is paused, and not because the vendor has asked for a wait. A pause of the whole resource has
-/// an empty `key`.
-fn is_paused_by_operator(figures: &ResourceFigures) -> bool {
-    let mut reasons = figures.stopped.iter().map(|(_, reason)| reason);
-    figures.vendor_wait.is_none()
-        && reasons.any(|reason| matches!(reason, DenialReason::Paused { key, .. } if key.is_empty()))
-}
-
-fn has_long_vendor_wait(figures: &ResourceFigures) -> bool {
-    // The vendor can make all calls wait (`vendor_wait`), or only some, such as those of one operation (`refused_wait`).
-    let longest_wait = figures.vendor_wait.max(figures.refused_wait);
-    longest_wait.is_some_and(|wait| Duration::from_nanos(wait.0) > SOON)
-}
-
-/// Whether a circuit is open for a key that the vendor has not rejected.
-fn has_open_circuit(figures: &ResourceFigures) -> bool {
-    figures.stopped.iter().any(|(_, reason)| match reason {
-        DenialReason::CircuitOpen { key, .. } => !figures.rejected_keys.contains(key),
-        _ => false,
-    })
-}
-
-/// Whether `upstream` serves the template of `instance`, and has a problem of its own or with that instance's tenant.
-fn reports_problem_for_instance(upstream: &ProxyUpstream, instance: &ResourceName) -> bool {
-    let has_problem = !upstream.problem.is_empty() || upstream.failure_of_tenant(instance).is_some();
-    has_problem && upstream.resource.is_template_for(instance)
-}
-
-fn resources_with_backlog(proxies: &[ProxyReport]) -> BTreeSet<ResourceName> {
-    let upstreams = proxies.iter().flat_map(|report| &report.upstreams);
-    upstreams.filter(|upstream| has_backlog(upstream)).map(|upstream| upstream.resource.clone()).collect()
-}
-
-fn has_backlog(upstream: &ProxyUpstream) -> bool {
-    upstream.deferred.as_ref().is_some_and(|calls| calls.waiting > 0)
-}
-
-/// The limit that has stopped a resource, if a limit is the cause.
-fn full_limit(row: &ResourceOverview, figures: &ResourceFigures) -> Option<FullLimit> {
-    let fullest = row.fullest.as_ref()?;
-    if row.state() != GrantState::Stopped || fullest.used < fullest.amount {
-        return None;
-    }
-    let (_, refill_time) = figures.limits.iter().find(|(limit, _)| limit.limit.as_str() == fullest.limit)?;
-    // Only concurrency limits have no refill time.
-    Some(match refill_time {
-        Some(_) => FullLimit::Rate(fullest.limit.clone()),
-        None => FullLimit::Slots(fullest.limit.clone()),
-    })
-}
-
-/// Reduces a report to the upstreams of templates. Returns `None` if it has none.
-fn only_template_upstreams(report: &ProxyReport) -> Option<ProxyReport> {
-    let upstreams: Vec<_> =
-        report.upstreams.iter().filter(|upstream| upstream.resource.is_template()).cloned().collect();
-    if upstreams.is_empty() {
-        return None;
-    }
-    Some(ProxyReport { address: report.address.clone(), upstreams, ..*report })
-}
-
-/// Collects the resources that have failed calls, or for which a proxy reports a problem or a backlog.
-fn troubles_by_resource(
-    failures: BTreeMap<ResourceName, FailedCalls>,
-    proxies: &[ProxyReport],
-) -> BTreeMap<ResourceName, Troubles> {
-    let mut troubles = BTreeMap::new();
-    for (name, failures) in failures {
-        troubles.insert(name, Troubles { failures, ..Troubles::default() });
-    }
-    for upstream in proxies.iter().flat_map(|report| &report.upstreams) {
-        let has_problem = !upstream.problem.is_empty() || !upstream.cause.is_empty();
-        if has_backlog(upstream) || has_problem || upstream.failing_tenant_count > 0 {
-            troubles.entry(upstream.resource.clone()).or_default();
-        }
-    }
-
-    // A resource in trouble gets the reports of all its proxies, including the healthy ones.
-    for report in proxies {
-        for upstream in &report.upstreams {
-            if let Some(troubles) = troubles.get_mut(&upstream.resource) {
-                troubles.proxies.push(ProxyReport {
-                    address: report.address.clone(),
-                    upstreams: vec![upstream.clone()],
-                    ..*report
-                });
-            }
-        }
-    }
-    troubles
-}
-
-/// A cheap check of whether the overview may have to highlight a resource. It is true for every resource that is stopped,
-/// failing or near a limit, and for some others.
-fn may_need_attention(figures: &ResourceFigures) -> bool {
-    let mut counters = figures.limits.iter().flat_map(|(limit, _)| &limit.counters);
-    !figures.stopped.is_empty() || figures.has_circuit_failures || counters.any(is_near_limit)
-}
-
-fn is_near_limit(counter: &CounterFigures) -> bool {
-    let is_nearly_used_up =
-        u128::from(counter.used) * 100 >= u128::from(counter.amount) * u128::from(NEAR_PERCENT);
-    let is_blocked_by_vendor = !counter.held_for.is_zero();
-    is_nearly_used_up || counter.available <= 0 || is_blocked_by_vendor
 }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::Router;
 use futures_util::future::join_all;
-use tokio::{sync::watch, time::sleep};
+use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use tollgate_replica::{
     discovery::{Admission, ConflictingClusters, DiscoveryRequest, Standalone, Waiting},
     fatal::DataDirError,
@@ -27,9 +27,16 @@ use crate::{config::Config, metrics::Metrics, transport::dial::Dialer};
 /// The pause between rounds of probing the peers.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// Whether the node must make sure that its configured peers do not form a second cluster.
+pub(super) enum ConflictCheck {
+    NotNeeded,
+    /// The node has data from running alone. The value tracks which peers, if any, belong to another cluster.
+    Needed(ConflictingClusters),
+}
+
 /// Returns the peer-port addresses of the cluster's initial nodes, from `--peers` or `--member`. This node's own `--member` entry
 /// is left out, because its address may have changed.
-pub(super) fn founder_addresses(config: &Config) -> Vec<String> {
+fn founder_addresses(config: &Config) -> Vec<String> {
     let others = config.members.iter().filter(|member| Some(member.id) != config.id);
     config.peers.iter().cloned().chain(others.map(|member| member.peer_address.clone())).collect()
 }
@@ -37,12 +44,12 @@ pub(super) fn founder_addresses(config: &Config) -> Vec<String> {
 /// Opens the data directory.
 ///
 /// A node that used to run alone may now have peers configured. If it has no resources or tokens, its directory is reset so that
-/// it can join the peers. If it has data, this also returns [`ConflictingClusters`], which tracks whether the peers form another cluster.
-pub(super) fn open_data_dir(config: &Config) -> Result<(DataDir, Option<ConflictingClusters>), DataDirError> {
+/// it can join the peers. If it has data, it must check whether the peers form another cluster.
+pub(super) fn open_data_dir(config: &Config) -> Result<(DataDir, ConflictCheck), DataDirError> {
     let open = |cluster: &str| DataDir::open(&config.data_dir, cluster, config.id);
     let peers = founder_addresses(config);
     if peers.is_empty() {
-        return Ok((open(&config.cluster)?, None));
+        return Ok((open(&config.cluster)?, ConflictCheck::NotNeeded));
     }
     // Open the directory even if it records a different cluster name, because the node may have run alone under the default name.
     // The mismatch is reported below, unless the directory is reset.
@@ -56,17 +63,17 @@ pub(super) fn open_data_dir(config: &Config) -> Result<(DataDir, Option<Conflict
     let (mut data_dir, standalone) = read_standalone_state(data_dir, &peers);
     if standalone.as_ref().is_some_and(|alone| alone.is_empty) {
         reset_to_join_peers(&mut data_dir, config)?;
-        return Ok((data_dir, None));
+        return Ok((data_dir, ConflictCheck::NotNeeded));
     }
 
     if let Some(error) = name_mismatch {
         return Err(error);
     }
     if standalone.is_none() {
-        return Ok((data_dir, None));
+        return Ok((data_dir, ConflictCheck::NotNeeded));
     }
     let conflicts = ConflictingClusters::new(data_dir.identity().incarnation);
-    Ok((data_dir, Some(conflicts)))
+    Ok((data_dir, ConflictCheck::Needed(conflicts)))
 }
 
 /// Reads the stored state of a node that has only run alone. The state is `None` for any other node, and if `peers` names only this
@@ -127,9 +134,23 @@ fn refusing_routes(reason: watch::Receiver<Waiting>) -> Routes {
     Routes::from(Router::new().fallback(refuse))
 }
 
+/// Spawns the task that returns the address of a configured peer, if that peer turns out to belong to another cluster.
+pub(super) fn spawn_conflict_search(
+    config: &Config,
+    conflict_check: ConflictCheck,
+    dialer: Dialer,
+    status: watch::Receiver<Status>,
+) -> JoinHandle<Option<String>> {
+    let peers = founder_addresses(config);
+    tokio::spawn(async move {
+        let ConflictCheck::Needed(conflicts) = conflict_check else { return None };
+        find_conflicting_cluster(peers, dialer, conflicts, status).await
+    })
+}
+
 /// Runs on a single-node cluster, and keeps asking the configured peers whether they belong to another cluster: they may have
 /// been down at startup. Returns the address of such a peer, or `None` once a second node has joined this cluster.
-pub(super) async fn find_conflicting_cluster(
+async fn find_conflicting_cluster(
     peers: Vec<String>,
     dialer: Dialer,
     mut conflicts: ConflictingClusters,

@@ -18,7 +18,7 @@ use tollgate_replica::{
     members::NodeId,
     replies::{CancellationHandler, Replies},
 };
-use tonic::{Request, Status, Streaming, metadata::MetadataMap, transport::Channel};
+use tonic::{Request, Status, Streaming, transport::Channel};
 use tracing::{debug, info, warn};
 
 use super::{
@@ -142,7 +142,7 @@ impl Link {
                     lost
                 }
             };
-            shared.record_connection_attempt(&self.address, Some(&lost));
+            shared.check_for_rejection(&self.address, &lost);
             shared.replica.deliver(PeerEvent::Unreachable(self.peer));
 
             // Jitter, so that two nodes that started at the same time do not stay in step.
@@ -174,7 +174,7 @@ impl Link {
         let connection_guard = ConnectionGuard { link: self, calls: connection.calls.clone() };
         *self.connection.lock() = Some(connection);
         shared.connectivity.record_connected(self.peer);
-        shared.record_connection_attempt(&self.address, None);
+        shared.withdraw_rejection(&self.address);
         info!(peer = self.peer, address = self.address, version = streams.peer.version, "connected");
         let Streams { acks, replies, .. } = streams;
         let ended = tokio::select! {
@@ -195,7 +195,7 @@ impl Link {
         let acks =
             with_handshake_timeout(client.converse(conversation)).await?.map_err(LinkError::Refused)?;
         let peer = read_introduction(acks.metadata()).map_err(LinkError::Refused)?;
-        shared.accept(self.peer, &peer).map_err(LinkError::IdentityMismatch)?;
+        shared.verify_outbound(self.peer, &peer).map_err(LinkError::IdentityMismatch)?;
 
         // Open the stream of forwarded calls.
         let (forwarded, queued) = mpsc::channel(FORWARDED_QUEUED_MAX);
@@ -211,16 +211,10 @@ impl Link {
     /// Builds a request with the handshake metadata: the identities of this node and of the expected peer.
     fn request<T>(&self, shared: &TransportState, body: T) -> Request<T> {
         let mut request = Request::new(body);
-        self.write_handshake(shared, request.metadata_mut());
+        shared.write_own_introduction(request.metadata_mut());
+        let addressee = Addressee { node: self.peer, incarnation: shared.incarnation_of(self.peer) };
+        write_addressee(addressee, request.metadata_mut());
         request
-    }
-
-    fn write_handshake(&self, shared: &TransportState, metadata: &mut MetadataMap) {
-        shared.write_handshake(metadata);
-        write_addressee(
-            Addressee { node: self.peer, incarnation: shared.incarnation_of(self.peer) },
-            metadata,
-        );
     }
 }
 

@@ -160,7 +160,7 @@ impl Peers for Transport {
     }
 
     fn update(&self, _this: NodeId, members: Arc<Members>) {
-        self.shared.update(members);
+        self.shared.set_members(members);
     }
 
     fn give_back(&self, permit: PermitId) {

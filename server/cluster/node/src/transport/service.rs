@@ -55,7 +55,7 @@ impl Peer {
         let caller = read_introduction(request.metadata())?;
         let addressee = read_addressee(request.metadata())?;
         self.check_certificate(request, caller.node)?;
-        self.shared.admit(&caller, addressee)?;
+        self.shared.admit_inbound(&caller, addressee)?;
         Ok(caller.node)
     }
 
@@ -76,7 +76,7 @@ impl Peer {
 
     fn response_with_identity<T>(&self, message: T) -> Response<T> {
         let mut response = Response::new(message);
-        self.shared.write_handshake(response.metadata_mut());
+        self.shared.write_own_introduction(response.metadata_mut());
         response
     }
 }

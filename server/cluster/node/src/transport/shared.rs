@@ -1,8 +1,8 @@
 //! The state of this node's peers, shared by the transport's links, service and tasks.
 //!
 //! This node keeps a link (an outgoing connection) to each peer, and `sync_links` adjusts the links when the peers change. Every
-//! connection begins with a handshake: `admit` checks an incoming handshake, and `accept` checks the response to an outgoing
-//! handshake. If enough peers reject this node, `record_rejection` stops the server.
+//! connection begins with a handshake, which both ends check: see `admit_inbound` and `verify_outbound`. If enough peers reject
+//! this node, `record_rejection` stops the server.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -106,7 +106,7 @@ impl TransportState {
     ) -> TransportState {
         let introduction = Introduction {
             cluster: identity.cluster.clone(),
-            // `write_handshake` fills in this id of the cluster, which comes with the member list.
+            // `write_own_introduction` fills in this id of the cluster, which comes with the member list.
             founding: None,
             node: identity.node,
             incarnation: identity.incarnation,
@@ -134,7 +134,7 @@ impl TransportState {
 
     /// Writes this node's [`Introduction`] into request or response metadata. Prefers the address that the cluster has recorded for
     /// this node, because the listening address may be a wildcard such as 0.0.0.0.
-    pub(super) fn write_handshake(&self, metadata: &mut MetadataMap) {
+    pub(super) fn write_own_introduction(&self, metadata: &mut MetadataMap) {
         let members = self.topology.lock().members.clone();
         let mut introduction = Introduction { founding: members.founding, ..self.introduction.clone() };
         if let Some(this_member) = members.by_id.get(&self.identity.node) {
@@ -144,7 +144,7 @@ impl TransportState {
     }
 
     /// Applies a new membership: connects to all members, and disconnects from removed nodes.
-    pub(super) fn update(self: &Arc<Self>, members: Arc<Members>) {
+    pub(super) fn set_members(self: &Arc<Self>, members: Arc<Members>) {
         self.topology.lock().members = members;
         self.sync_links();
     }
@@ -180,7 +180,11 @@ impl TransportState {
     }
 
     /// Checks a calling node's handshake. On success, records the caller and makes sure that this node connects back.
-    pub(super) fn admit(self: &Arc<Self>, caller: &Introduction, addressee: Addressee) -> Result<(), Status> {
+    pub(super) fn admit_inbound(
+        self: &Arc<Self>,
+        caller: &Introduction,
+        addressee: Addressee,
+    ) -> Result<(), Status> {
         let members = self.topology.lock().members.clone();
         let admitted = handshake::admit(&self.identity, &members, caller, addressee);
         if let Err(mismatch) =
@@ -213,7 +217,7 @@ impl TransportState {
     }
 
     /// Checks the handshake response of an outgoing connection: the node that responded must be the node `called`.
-    pub(super) fn accept(&self, called: NodeId, response: &Introduction) -> Result<(), Mismatch> {
+    pub(super) fn verify_outbound(&self, called: NodeId, response: &Introduction) -> Result<(), Mismatch> {
         let members = self.topology.lock().members.clone();
         handshake::accept(&self.identity, &members, called, response)?;
         handshake::check_log_version(self.log_version_in_use(), response)?;
@@ -250,17 +254,21 @@ impl TransportState {
         self.sync_links();
     }
 
-    /// Records whether the peer at `address` has rejected this node as not belonging to the cluster. Call it after each
-    /// connection attempt; `failure` is `None` on success. If enough peers reject this node, it stops.
-    pub(super) fn record_connection_attempt(&self, address: &str, failure: Option<&LinkError>) {
+    /// Forgets that the peer at `address` has rejected this node as not belonging to the cluster.
+    pub(super) fn withdraw_rejection(&self, address: &str) {
+        self.topology.lock().rejections.withdraw(address);
+    }
+
+    /// Records whether `failure` says that the peer at `address` rejects this node. If enough peers do, this node stops.
+    pub(super) fn check_for_rejection(&self, address: &str, failure: &LinkError) {
         let rejection = match failure {
-            Some(LinkError::Refused(refusal)) => read_refusal(refusal, &self.identity),
+            LinkError::Refused(refusal) => read_refusal(refusal, &self.identity),
             _ => None,
         };
         match rejection {
             Some((reason, founding)) => self.record_rejection(address, founding, reason),
             // Any other result, even a failure to connect, cancels this peer's earlier rejection.
-            None => self.topology.lock().rejections.withdraw(address),
+            None => self.withdraw_rejection(address),
         }
     }
 

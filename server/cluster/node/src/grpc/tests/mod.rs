@@ -217,7 +217,7 @@ fn build_node(handle: &ReplicaHandle, presets: Presets) -> Node {
         traces: Traces::default(),
         unknown_vendors: UnknownVendors::default(),
         definitions: Default::default(),
-        nearest_name: Arc::new(Semaphore::new(1)),
+        name_suggestion_slot: Arc::new(Semaphore::new(1)),
         draining: stopping.child_token(),
         stopping,
     }

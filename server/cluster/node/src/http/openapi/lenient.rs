@@ -3,6 +3,14 @@
 
 use serde_json::{Value, json};
 
+/// The part of a request that holds a field.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Location {
+    Path,
+    Query,
+    Body,
+}
+
 /// Widens a scalar's schema: numbers and booleans may be quoted, and strings may be integers.
 pub fn value(mut schema: Value) -> Value {
     if schema.get("enum").is_some() {
@@ -37,7 +45,7 @@ pub fn value(mut schema: Value) -> Value {
 }
 
 /// Widens an optional field's schema to accept an empty string, and also `null` in a JSON body. In a URL, `null` is ordinary text.
-pub fn optional(mut schema: Value, is_in_json: bool) -> Value {
+pub fn optional(mut schema: Value, location: Location) -> Value {
     // A reference to another schema is replaced by a list of alternatives, which keeps the description.
     let description = schema["description"].take();
     if schema.get("$ref").is_some() {
@@ -54,7 +62,7 @@ pub fn optional(mut schema: Value, is_in_json: bool) -> Value {
     };
     if let Some(enum_values) = schema.get_mut("enum").and_then(Value::as_array_mut) {
         enum_values.push("".into());
-        if is_in_json {
+        if location == Location::Body {
             enum_values.push(Value::Null);
         }
     } else if types[0] != "string" {
@@ -65,7 +73,7 @@ pub fn optional(mut schema: Value, is_in_json: bool) -> Value {
             types.push("string".into());
         }
     }
-    if is_in_json {
+    if location == Location::Body {
         types.push("null".into());
     }
     schema["type"] = types.into();

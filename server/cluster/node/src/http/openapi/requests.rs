@@ -9,7 +9,8 @@ use tollgate_definitions::reflect::{is_duration, short_enum_name};
 use super::{
     bounds::{self, Bounds},
     comments::comment,
-    lenient, rules,
+    lenient::{self, Location},
+    rules,
 };
 use crate::http::descriptors::method_in;
 
@@ -49,19 +50,19 @@ impl Request {
     }
 
     /// Returns the OpenAPI description of a path or query parameter.
-    pub fn parameter(&self, name: &str, location: &str, schemas: &mut Schemas) -> Value {
+    pub fn parameter(&self, name: &str, location: Location, schemas: &mut Schemas) -> Value {
         let field = self.message.get_field_by_name(name).expect("a field of the request");
-        let is_in_path = location == "path";
+        let is_in_path = location == Location::Path;
         let schema = field_schema(&field, schemas);
-        let is_in_json = false;
-        let schema = if is_in_path { schema } else { without_nulls(lenient::optional(schema, is_in_json)) };
+        let schema = if is_in_path { schema } else { without_nulls(lenient::optional(schema, location)) };
+        let location = if is_in_path { "path" } else { "query" };
         json!({ "name": name, "in": location, "required": is_in_path, "schema": schema })
     }
 
     /// Returns the query parameters: all fields that are not in the path.
     pub fn query(&self, path_fields: &[&str], schemas: &mut Schemas) -> Vec<Value> {
         let others = self.message.fields().filter(|field| !path_fields.contains(&field.name()));
-        others.map(|field| self.parameter(field.name(), "query", schemas)).collect()
+        others.map(|field| self.parameter(field.name(), Location::Query, schemas)).collect()
     }
 
     /// Returns the OpenAPI request body: all fields that are not in the path.
@@ -81,8 +82,7 @@ fn message_schema(message: &MessageDescriptor, left_out: &[&str], schemas: &mut 
         if rules::is_required(&field) {
             required.push(field.name().to_owned());
         } else {
-            let is_in_json = true;
-            schema = without_nulls(lenient::optional(schema, is_in_json));
+            schema = without_nulls(lenient::optional(schema, Location::Body));
         }
         properties.insert(field.name().to_owned(), schema);
     }

@@ -13,8 +13,8 @@ const METHOD: &str = "PlanningService/EstimateWork";
 
 /// Serves `POST /v1/plan`.
 pub async fn estimate(request: PlainRequest) -> PlainResult {
-    let encoded = request.message(METHOD, &Value::Object(request.fields.clone()))?;
-    let plan: EstimateWorkResponse = request.send(METHOD, &encoded).await?;
+    let encoded = request.encode_input(METHOD, &Value::Object(request.fields.clone()))?;
+    let plan: EstimateWorkResponse = request.call_with_protobuf(METHOD, &encoded).await?;
 
     // The JSON response repeats fields of the request.
     let work = EstimateWorkRequest::decode(&*encoded).map_err(|error| Status::internal(error.to_string()))?;

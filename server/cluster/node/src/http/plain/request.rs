@@ -69,16 +69,20 @@ impl PlainRequest {
 
     /// Calls a gRPC method such as `PermitService/AcquirePermit`, with the fields of this HTTP request as its input.
     pub async fn call<A: Message + Default>(&self, method: &str) -> Result<A, Error> {
-        self.call_with(method, &Value::Object(self.fields.clone())).await
+        self.call_with_json(method, &Value::Object(self.fields.clone())).await
     }
 
     /// Calls a gRPC method with the JSON `request` as its input, instead of this HTTP request's own fields.
-    pub async fn call_with<A: Message + Default>(&self, method: &str, request: &Value) -> Result<A, Error> {
-        self.send(method, &self.message(method, request)?).await
+    pub async fn call_with_json<A: Message + Default>(
+        &self,
+        method: &str,
+        request: &Value,
+    ) -> Result<A, Error> {
+        self.call_with_protobuf(method, &self.encode_input(method, request)?).await
     }
 
     /// Converts JSON into the method's request message, encoded as protobuf.
-    pub fn message(&self, method_name: &str, request: &Value) -> Result<Vec<u8>, Error> {
+    pub fn encode_input(&self, method_name: &str, request: &Value) -> Result<Vec<u8>, Error> {
         let path = grpc_path(method_name);
         let descriptor = method(&path).ok_or_else(|| Status::unimplemented(path))?;
         let message = json::read(&descriptor.input(), request, Bytes::Text).map_err(Failure::from)?;
@@ -86,7 +90,11 @@ impl PlainRequest {
     }
 
     /// Calls a method with an encoded request message.
-    pub async fn send<A: Message + Default>(&self, method: &str, message: &[u8]) -> Result<A, Error> {
+    pub async fn call_with_protobuf<A: Message + Default>(
+        &self,
+        method: &str,
+        message: &[u8],
+    ) -> Result<A, Error> {
         let timeout = None;
         let answer =
             rpc::call(self.state.grpc.clone(), &grpc_path(method), &self.head, timeout, message).await?;

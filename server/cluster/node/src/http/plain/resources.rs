@@ -62,7 +62,7 @@ async fn fetch_explanation(request: &PlainRequest, name: &str) -> Result<Explana
     }
     // Only the summary is needed, so ask for the smallest page.
     let input = json!({ "template": name, "page_size": 1 });
-    let overview: GetOverviewResponse = request.call_with("OverviewService/GetOverview", &input).await?;
+    let overview: GetOverviewResponse = request.call_with_json("OverviewService/GetOverview", &input).await?;
     match &overview.instances {
         Some(instances) => Ok(explanation.with_instances(instances)),
         None => Ok(explanation),
@@ -77,7 +77,7 @@ pub async fn put(mut request: PlainRequest) -> PlainResult {
     // Ignore the read-only status fields, so that a client can send back a definition as it read it.
     request.fields.retain(|field, _| !STATUS_FIELDS.contains(&field.as_str()));
     let current =
-        request.call_with::<Resource>("ResourceService/GetResource", &json!({ "name": name })).await;
+        request.call_with_json::<Resource>("ResourceService/GetResource", &json!({ "name": name })).await;
     let (status, method) = match current {
         Ok(current) => {
             // A request that expects no particular version overwrites the current version.
@@ -93,7 +93,7 @@ pub async fn put(mut request: PlainRequest) -> PlainResult {
         Err(error) => return Err(error),
     };
     let input = json!({ "resource": Value::Object(request.fields.clone()) });
-    let stored: Resource = request.call_with(method, &input).await?;
+    let stored: Resource = request.call_with_json(method, &input).await?;
     Ok(respond(status, &definition::write(&stored)))
 }
 
