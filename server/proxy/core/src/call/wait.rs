@@ -167,7 +167,7 @@ impl Wait {
             if !delay.is_zero() {
                 sleep(delay).await;
             }
-            let _waiting_guard = self.upstream.waiters.count(self.arrived);
+            let _waiting_guard = self.upstream.waiters.begin_wait(self.arrived);
             self.upstream.context.closing.cancelled().await;
         };
         tokio::select! {

@@ -109,7 +109,7 @@ impl UpstreamConfig {
     }
 
     /// The secrets of which each tenant has its own, with their names in the request that connects a tenant.
-    pub(crate) fn tenants_fields(&self) -> impl Iterator<Item = (String, &SecretSource)> {
+    pub(crate) fn per_tenant_secrets(&self) -> impl Iterator<Item = (String, &SecretSource)> {
         self.credentials
             .iter()
             .flat_map(CredentialConfig::fields)

@@ -97,7 +97,7 @@ impl Pool {
 
     /// Waits until a connection is ready or connecting fails. Returns immediately if no connection is being opened. Does not
     /// reserve the connection.
-    pub async fn warm(&self) {
+    pub async fn wait_until_warm(&self) {
         // Subscribe before checking, so that no notification in between is missed.
         let changed = pin!(self.changed.notified());
         let is_cold = {

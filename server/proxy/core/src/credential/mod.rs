@@ -6,6 +6,7 @@
 mod mask;
 mod oauth;
 mod placement;
+mod tenant_secrets;
 mod tenants;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -14,7 +15,6 @@ use http::{
     HeaderMap, HeaderValue, Uri,
     header::{ACCEPT_ENCODING, COOKIE},
 };
-use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 use tollgate_vendors::{
     credential::{CredentialRule, Placement},
@@ -26,6 +26,7 @@ pub use self::{
     oauth::{
         Grant, GrantFile, GrantId, GrantTable, Grants, LockedRow, Owner, Record, RowLock, Trigger, read_key,
     },
+    tenant_secrets::{hashes_of_files, lacks_secrets},
     tenants::{Tenants, instance_of},
 };
 use tollgate_net::secret::{Secret, whole_line};
@@ -33,14 +34,14 @@ use tollgate_net::secret::{Secret, whole_line};
 use crate::{
     config::{Source, Tenant, UpstreamConfig},
     connection::TlsConfigBuilder,
-    parts::{headers::CREDENTIALS, hex, refusal::Refusal},
+    parts::{headers::CREDENTIALS, refusal::Refusal},
 };
 
 /// The credential of each of the resource's keys. A resource without keys uses the empty string as the key's name.
 pub struct Credentials(BTreeMap<String, Credential>);
 
 struct Credential {
-    supply: CredentialSource,
+    source: CredentialSource,
     placement: Option<Placement>,
 }
 
@@ -85,7 +86,7 @@ impl Credentials {
             let key = &credential.key;
             let placement = &credential.placement;
             let is_cookie = matches!(placement, Some(Placement::Header { name, .. }) if name == COOKIE);
-            let supply = match credential.source_of(tenant)? {
+            let source = match credential.source_of(tenant)? {
                 // Read a cookie as a whole line, because its `name=value` would otherwise be mistaken for a variable assignment.
                 Source::Secret(source) if is_cookie => {
                     CredentialSource::Secret(Secret::open_as(&source, whole_line)?)
@@ -93,7 +94,7 @@ impl Credentials {
                 Source::Secret(source) => CredentialSource::Secret(Secret::open(&source)?),
                 Source::OAuth(oauth) => CredentialSource::OAuth(grants.open(&oauth, config, trust)?),
             };
-            if by_key.insert(key.clone(), Credential { supply, placement: placement.clone() }).is_some() {
+            if by_key.insert(key.clone(), Credential { source, placement: placement.clone() }).is_some() {
                 let problem = "a call gets one credential, so each needs a `key` of its own, one of the resource's `keys`";
                 return Err(format!("credential.key: {problem}"));
             }
@@ -120,51 +121,11 @@ impl Credentials {
         Ok(())
     }
 
-    /// Whether the tenant lacks usable secrets.
-    ///
-    /// Removing a tenant does not delete its secret files, and a new customer may get the same name. So a removal records the
-    /// files' hashes, or else its own time. Files that are unchanged since then count as missing.
-    pub fn are_missing(config: &UpstreamConfig, tenant: &Tenant) -> bool {
-        let secrets = &tenant.secrets;
-        for (field, source) in config.tenants_fields() {
-            let source = tenant.source(&field, source);
-            // If the store has lost the last change of the tenant, the secrets may belong to another customer.
-            if secrets.is_lost || source.is_missing() {
-                return true;
-            }
-            let predates_removal =
-                secrets.files_after.is_some_and(|removed_at| source.is_older_than(removed_at));
-            if predates_removal {
-                return true;
-            }
-        }
-        Credentials::are_files_unchanged_since_removal(config, tenant)
-    }
-
-    fn are_files_unchanged_since_removal(config: &UpstreamConfig, tenant: &Tenant) -> bool {
-        let hashes_at_removal = &tenant.secrets.former;
-        if hashes_at_removal.is_empty() {
-            return false;
-        }
-        let hashes = Credentials::hashes_of_files(config, &tenant.name);
-        hashes.is_some_and(|hashes| hashes.iter().all(|hash| hashes_at_removal.contains(hash)))
-    }
-
-    /// A hash of each of the tenant's own files. `None` if it has none, or if one cannot be read.
-    pub fn hashes_of_files(config: &UpstreamConfig, tenant: &str) -> Option<Vec<String>> {
-        let mut hashes = Vec::new();
-        for (_, source) in config.tenants_fields() {
-            let secret = Secret::open_as(&source.of(tenant), |text| Ok(text.trim().to_owned())).ok()?;
-            hashes.push(hex(digest(&SHA256, secret.current().as_bytes()).as_ref()));
-        }
-        if hashes.is_empty() { None } else { Some(hashes) }
-    }
-
     /// Waits until each OAuth grant has an access token or has failed, but not beyond `deadline`.
     pub async fn refresh(&self, trigger: Trigger, deadline: Instant) {
         self.maintain_for(trigger);
         for credential in self.0.values() {
-            if let CredentialSource::OAuth(grant) = &credential.supply {
+            if let CredentialSource::OAuth(grant) = &credential.source {
                 grant.wait_for_refresh(deadline).await;
             }
         }
@@ -176,7 +137,7 @@ impl Credentials {
 
     /// Secret texts that change when the proxy starts to act as another user. A new access token does not change them.
     pub fn identities(&self) -> impl Iterator<Item = Arc<str>> {
-        self.0.values().map(|credential| match &credential.supply {
+        self.0.values().map(|credential| match &credential.source {
             CredentialSource::Secret(secret) => secret.current(),
             CredentialSource::OAuth(grant) => grant.identity(),
         })
@@ -189,7 +150,7 @@ impl Credentials {
 
     fn maintain_for(&self, trigger: Trigger) {
         for credential in self.0.values() {
-            match &credential.supply {
+            match &credential.source {
                 CredentialSource::Secret(secret) => drop(secret.reload()),
                 CredentialSource::OAuth(grant) => grant.maintain(trigger),
             }
@@ -198,7 +159,7 @@ impl Credentials {
 
     /// The reason why a key has no valid access token, if there is such a key.
     pub fn problem(&self) -> Option<Refusal> {
-        self.0.values().find_map(|credential| match &credential.supply {
+        self.0.values().find_map(|credential| match &credential.source {
             CredentialSource::Secret(_) => None,
             CredentialSource::OAuth(grant) => grant.problem(),
         })
@@ -221,7 +182,7 @@ impl Credentials {
         }
 
         // The configured placement takes precedence over the preset's.
-        let kind = SecretKind::of(&secret, &credential.supply);
+        let kind = SecretKind::of(&secret, &credential.source);
         let preset_placement = rules
             .iter()
             .find(|rule| target.path().starts_with(&rule.under) && kind.is_covered_by(rule))
@@ -252,7 +213,7 @@ impl Credential {
         &self,
         rejected: Option<&str>,
     ) -> Result<(Arc<str>, Option<UsedToken>), CredentialError> {
-        match &self.supply {
+        match &self.source {
             CredentialSource::Secret(secret) => Ok((secret.current(), None)),
             CredentialSource::OAuth(grant) => {
                 let token = grant

@@ -11,19 +11,20 @@ use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, Response, StatusCode};
 use tokio::time::Instant;
-use tollgate_client::{
-    Answer, Observation, SharedResult, Understood,
-    v1::{self, Retry},
-};
-use tollgate_vendors::verdict::{Cause, CredentialFault, Judgement, Observed, Performed, Reach, Verdict};
+use tollgate_client::{Answer, Observation, SharedResult};
+use tollgate_vendors::verdict::{CredentialFault, Judgement, Performed, Reach, Verdict};
 
+use super::{
+    failure::Failure,
+    judge::{AccessTokenStatus, judge_and_record},
+};
 use crate::{
     call::Call,
     credential::Grant,
     parts::{body::Buffered, reason::Reason, refusal::Refusal},
     phase::{
         meter::{ErrorSearch, Meter},
-        send::{self, Exchange, Journal, SendOutcome, read},
+        send::{self, Exchange, Journal, SendOutcome},
         share,
         turn::{self, Acquired, Ticket, credit},
     },
@@ -54,81 +55,6 @@ pub enum Attempt {
     Unsent(Refusal),
     /// The vendor has not performed the call. Make the next attempt after this pause.
     RetryAfter(Duration),
-}
-
-/// A failed attempt, whose permit has been released.
-pub struct Failure {
-    /// The proxy's classification of the failure: its cause, and whether the vendor has performed the call.
-    pub judgement: Judgement,
-
-    /// The vendor's response, or the lack of one, as it was reported to the cluster.
-    pub(super) observation: Observation,
-    /// The cluster's interpretation of that report, including whether to retry. `None` if the cluster gave none.
-    pub(super) cluster_advice: Option<Understood>,
-}
-
-/// The effect of a response on the OAuth access token that the request was sent with.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TokenFate {
-    /// The token stays in use, or the call had no token.
-    Unchanged,
-    /// The vendor has rejected the token, and a new token is available or will be requested.
-    Replaced,
-}
-
-impl Failure {
-    fn new(judgement: Judgement, observation: Observation) -> Box<Failure> {
-        Box::new(Failure { judgement, observation, cluster_advice: None })
-    }
-
-    /// An attempt that has ended without a response.
-    fn unanswered(call: &Call, observation: Observation) -> Box<Failure> {
-        // Translate the client library's `Observation` into `Observed`, the input of the proxy's own classification.
-        let observed =
-            if observation == Observation::Unreached { Observed::Unsent } else { Observed::Unanswered };
-        let mut judgement = call.judge_observed(observed);
-        // Do not blame the vendor if the proxy has stopped the call, or if the caller has aborted the upload.
-        if observation == Observation::Failed {
-            judgement.verdict.cause = Cause::Call;
-        }
-        Failure::new(judgement, observation)
-    }
-
-    /// Adopts the cluster's verdict on a rate limit error, which this proxy may not recognize if it lacks the vendor's preset.
-    fn adopt_cluster_limit_verdict(&mut self, call: &Call) {
-        let lacks_preset = call.params.preset.is_none() && call.params.definition.vendor().is_some();
-        if lacks_preset
-            && let Some(cluster_advice) = &self.cluster_advice
-            && let Some(verdict) = cluster_advice.verdict
-            && verdict.cause() == v1::Cause::Limit
-        {
-            self.judgement.verdict = verdict.into();
-        }
-    }
-
-    /// Whether the proxy and the cluster agree that the vendor has rejected the key's credential, and not just this call.
-    fn is_key_rejected(&self) -> bool {
-        let Judgement { verdict, reach, .. } = self.judgement;
-        let may_concern_only_this_call = reach == Reach::Unclear;
-        let cluster_blames_key =
-            self.cluster_advice.as_ref().is_some_and(|advice| advice.blame == v1::Blame::Key);
-        verdict == Verdict::new(Performed::No, Cause::Credential)
-            && !may_concern_only_this_call
-            && cluster_blames_key
-    }
-
-    /// Whether the cluster's retry budget forbids retrying a failure that is otherwise retryable. The budget protects the vendor
-    /// from load, so it does not apply to an attempt that never reached the vendor.
-    pub fn is_over_budget(&self) -> bool {
-        if self.observation == Observation::Unreached {
-            return false;
-        }
-        let Some(cluster_advice) = &self.cluster_advice else { return false };
-        let cluster_forbids_retry = cluster_advice.retry == Retry::No;
-        let is_final_anyway =
-            cluster_advice.verdict.is_some_and(|verdict| Verdict::from(verdict).retry() == Retry::No);
-        cluster_forbids_retry && !is_final_anyway
-    }
 }
 
 impl Attempts {
@@ -167,9 +93,15 @@ impl Attempts {
                 // For a stored call, a `Retry-After` may delay just this call instead of all calls.
                 call.backs_off_alone = !response.status().is_success()
                     && journal.is_some_and(|journal| journal.backs_off_alone());
-                if let Some((failure, token_fate)) = judge_and_record(call, &response) {
-                    return Box::pin(self.handle_error_response(call, ticket, response, failure, token_fate))
-                        .await;
+                if let Some((failure, token_status)) = judge_and_record(call, &response) {
+                    return Box::pin(self.handle_error_response(
+                        call,
+                        ticket,
+                        response,
+                        failure,
+                        token_status,
+                    ))
+                    .await;
                 }
                 if let Some(sent_at) = sent_at {
                     record_success(call, sent_at);
@@ -208,13 +140,13 @@ impl Attempts {
         ticket: Box<Ticket>,
         response: Response<Buffered>,
         failure: Box<Failure>,
-        token_fate: TokenFate,
+        token_status: AccessTokenStatus,
     ) -> Attempt {
         if let Some(mut meter) = meter_refused_batch(call, &response, &failure.judgement) {
             Box::pin(ticket.report_findings(meter.take_final_findings())).await;
         }
         let result = Ok(Exchange::without_permit(response));
-        if token_fate == TokenFate::Unchanged {
+        if token_status == AccessTokenStatus::Unchanged {
             return Box::pin(self.report_failure(call, ticket, result, failure)).await;
         }
         // Release the permit without reporting the error, because an expired access token must not open the key's circuit
@@ -270,7 +202,7 @@ impl Attempts {
         // Two permits in a row expired before the call could be sent. Stop using prefetched permits, because a permit that is
         // requested for this call alone stays usable for longer.
         if self.late_permits_in_row > 1 {
-            call.instance.prefetch_pool.close(&call.params.labels);
+            call.instance.prefetch_pool.stop(&call.params.labels);
         }
         if self.late_permits_in_row < LATE_TRIES {
             return Attempt::RetryAfter(Duration::ZERO);
@@ -353,64 +285,6 @@ fn cluster_chooses_key(call: &Call) -> bool {
 /// The number of keys of the call's resource.
 fn key_count(call: &Call) -> usize {
     call.params.definition.0.keys.len()
-}
-
-/// Classifies a response, and records the result in the call's summary, the metrics and the OAuth grant. Returns `None` if the
-/// attempt has not failed.
-fn judge_and_record(call: &mut Call, response: &Response<Buffered>) -> Option<(Box<Failure>, TokenFate)> {
-    let (judgement, failed_answer) = read::judge(call, response);
-    // A batch write that only has some rejected records does not count as an error, because such records have their own metric.
-    let has_only_rejected_records = judgement.records.is_some() && failed_answer.is_none();
-    call.summary.cause = if has_only_rejected_records { Cause::None } else { judgement.verdict.cause };
-    call.summary.refused += u32::from(judgement.verdict.cause == Cause::Limit);
-    count_records(call, &judgement);
-    let token_fate = report_to_grant(call, &judgement);
-    let answer = failed_answer?;
-    Some((Failure::new(judgement, Observation::Answered(answer)), token_fate))
-}
-
-/// Tells the OAuth grant whether the vendor has accepted or rejected its access token.
-///
-/// A call normally gets only one replacement. It gets another if the rejected token was not fresh, but read from storage.
-fn report_to_grant(call: &mut Call, judgement: &Judgement) -> TokenFate {
-    let Judgement { verdict, reach, credential, .. } = judgement;
-    let Some(used) = call.used_token.take() else { return TokenFate::Unchanged };
-    let was_rejected_before = call.rejected_token.is_some();
-    let may_get_replacement = !was_rejected_before || used.is_stored;
-    let may_concern_only_this_call = *reach == Reach::Unclear;
-    // A new token does not help if the account lacks credit or a permission, or if the vendor rejects it just for this call.
-    let is_refresh_useless =
-        matches!(credential, Some(CredentialFault::Credit | CredentialFault::Permission))
-            || (*credential == Some(CredentialFault::Rejected) && may_concern_only_this_call);
-    match verdict.cause {
-        Cause::None | Cause::Call => used.grant.accept(&call.params.endpoint, was_rejected_before),
-        Cause::Credential if may_get_replacement && !is_refresh_useless => {
-            let is_replaced =
-                used.grant.reject(&used.token, &call.params.endpoint, may_concern_only_this_call);
-            call.rejected_token = is_replaced.then_some(used);
-            if is_replaced {
-                return TokenFate::Replaced;
-            }
-        }
-        // A new token would not help, or the call has already had its replacement.
-        Cause::Credential | Cause::Limit | Cause::Vendor => {}
-    }
-    TokenFate::Unchanged
-}
-
-/// Counts the records of a batch write in the proxy's metrics, and in the cluster's, on which the alerts rely.
-fn count_records(call: &Call, judgement: &Judgement) {
-    let accepted = judgement.accepted_records;
-    let rejected = judgement.records.as_ref().map_or(0, |records| records.rejected);
-    if (accepted > 0 || rejected > 0) && judgement.verdict != Verdict::REFUSED {
-        call.upstream.counts.count_rejected_records(rejected);
-        call.upstream
-            .context
-            .client
-            .report_work(&*call.instance.name)
-            .batch_records(accepted, rejected)
-            .detach();
-    }
 }
 
 /// Records that the vendor has served a request to the call's endpoint and subject.

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use tollgate_client::{Retries, v1::Retry};
 use tollgate_vendors::verdict::Cause;
 
-use super::attempt::Failure;
+use super::failure::Failure;
 use crate::call::Call;
 
 /// The pause between retries stops growing once the vendor has rate-limited a call this many times. Longer pauses are not needed,
@@ -30,7 +30,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Counts a failed attempt, and returns the pause before the next attempt. Returns `None` if the call must not be retried.
-    pub fn pause(&mut self, call: &Call, failure: &Failure) -> Option<Duration> {
+    pub fn record_failure(&mut self, call: &Call, failure: &Failure) -> Option<Duration> {
         let verdict = failure.judgement.verdict;
         if !call.may_repeat_after(verdict) {
             return None;
@@ -38,7 +38,7 @@ impl Backoff {
         if verdict.cause == Cause::Limit {
             self.refused += 1;
             let first_refused_at = *self.first_refused_at.get_or_insert_with(Instant::now);
-            self.similar_calls_succeed = call.instance.successes.any_since(
+            self.similar_calls_succeed = call.instance.successes.watch_and_check_since(
                 &call.params.endpoint,
                 &call.params.labels.subject,
                 first_refused_at,
@@ -64,8 +64,7 @@ impl Failure {
     /// The backoff after try `try_number`, as the client library computes it. `None` after the last try, or if the vendor asks
     /// for too long a wait.
     pub fn pause(&self, try_number: u32) -> Option<Duration> {
-        // `understood` is the cluster's reading of the failure. Override its advice on whether to retry, because the proxy
-        // decides that separately, and only needs the length of the pause.
+        // Override the cluster's advice on whether to retry. The proxy decides that separately, and needs only the pause.
         let mut cluster_advice = self.cluster_advice.clone().unwrap_or_default();
         cluster_advice.retry = Retry::Yes;
         Retries::default().base(BACKOFF_BASE).pause_after(

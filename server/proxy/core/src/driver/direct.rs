@@ -59,7 +59,7 @@ async fn attempt_until_final(call: &mut Call) -> Result<Exchange, Refusal> {
 
 /// The pause before the next attempt. `None` if the call cannot be repeated.
 fn pause_before_retry(call: &Call, backoff: &mut Backoff, failure: &Failure) -> Option<Duration> {
-    let pause = backoff.pause(call, failure)?;
+    let pause = backoff.record_failure(call, failure)?;
     let may_retry =
         !failure.is_over_budget() && pause < call.wait.remaining() && call.upload.can_be_repeated();
     may_retry.then_some(pause)

@@ -16,13 +16,16 @@ mod attempt;
 pub mod background;
 mod backoff;
 pub mod direct;
+mod failure;
+mod judge;
 
 use http::Response;
 use tokio::time::Instant;
 
 pub use self::{
     access_log::{ACCESS_LOG, AccessLogEntry},
-    attempt::{Attempt, Attempts, Failure},
+    attempt::{Attempt, Attempts},
+    failure::Failure,
 };
 use crate::{
     call::{Call, Summary, Write},

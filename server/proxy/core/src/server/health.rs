@@ -31,7 +31,7 @@ impl Proxy {
         let mut is_healthy = true;
         let mut text = String::new();
         for upstream in self.upstreams().iter() {
-            let state = state(upstream, self.extension.problem());
+            let state = check_upstream(upstream, self.extension.problem());
             is_healthy &= state.is_ok();
             let description = state.unwrap_or_else(|problem| problem.message);
             text += &format!("{}: {description}\n", upstream.resource());
@@ -43,7 +43,7 @@ impl Proxy {
     pub fn update_metrics(&self) {
         let upstreams = self.upstreams();
         let gauges_of = |upstream: &'_ Arc<Upstream>| {
-            let is_healthy = state(upstream, self.extension.problem()).is_ok();
+            let is_healthy = check_upstream(upstream, self.extension.problem()).is_ok();
             (upstream.resource().to_owned(), upstream.waiters.backlog(), is_healthy)
         };
         self.context.metrics.set_gauges(upstreams.iter().map(gauges_of));
@@ -52,7 +52,7 @@ impl Proxy {
 }
 
 /// Describes a working upstream, or returns its problem. `proxy_problem` is a problem of the whole proxy.
-pub(super) fn state(upstream: &Upstream, proxy_problem: Option<Refusal>) -> Result<String, Refusal> {
+pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>) -> Result<String, Refusal> {
     let problem = upstream.definition.problem().or_else(|| upstream.credentials.as_ref()?.problem());
     let problem = problem.or(proxy_problem);
     if let Some(problem) = problem {

@@ -12,7 +12,7 @@ use super::{Proxy, health};
 use crate::{
     parts::{reason::Reason, refusal::Refusal},
     state::{instances::Instances, upstream::Upstream},
-    tenant::{has_refresh_token, keep_grants},
+    tenant::{has_refresh_token, maintain_grants_once},
 };
 
 const REFRESH_EVERY: Duration = Duration::from_secs(2);
@@ -45,7 +45,11 @@ impl Default for ReportState {
 impl Proxy {
     /// Periodically reloads definitions and secrets, and reports this proxy's status to the cluster. Never returns.
     pub async fn maintain(&self) {
-        tokio::join!(self.keep_current(), self.keep_reporting(), self.maintain_grants());
+        tokio::join!(
+            self.refresh_periodically(),
+            self.report_periodically(),
+            self.maintain_grants_periodically()
+        );
     }
 
     /// Sets whether the reports say that the last reload of the configuration has failed.
@@ -53,16 +57,15 @@ impl Proxy {
         self.is_config_rejected.store(is_rejected, Relaxed);
     }
 
-    /// Runs the periodic maintenance of OAuth grants.
-    async fn maintain_grants(&self) {
+    async fn maintain_grants_periodically(&self) {
         loop {
-            let pause = keep_grants(&self.context, &self.upstreams()).await;
+            let pause = maintain_grants_once(&self.context, &self.upstreams()).await;
             sleep(pause).await;
         }
     }
 
     /// Periodically rereads definitions and secrets, and removes expired cache entries.
-    async fn keep_current(&self) {
+    async fn refresh_periodically(&self) {
         loop {
             let upstreams = self.upstreams();
             stream::iter(upstreams.instances())
@@ -90,7 +93,7 @@ impl Proxy {
         self.report().await;
     }
 
-    async fn keep_reporting(&self) {
+    async fn report_periodically(&self) {
         loop {
             sleep(REFRESH_EVERY).await;
             self.report().await;
@@ -144,7 +147,7 @@ fn upstream_report(instances: &Instances, proxy_problem: Option<Refusal>, room: 
 
     let backlog = upstream.waiters.backlog();
     let (calls, cached) = upstream.counts.recent.end_period();
-    let health_error = health::state(upstream, proxy_problem).err();
+    let health_error = health::check_upstream(upstream, proxy_problem).err();
     let error_code = health_error.as_ref().map_or("", |error| error.reason.code());
     let detail = health_error.as_ref().map_or("", |error| &error.message);
     let cause = cause_for_alerts(upstream, health_error.as_ref());
@@ -173,7 +176,7 @@ fn cause_for_alerts(upstream: &Upstream, health_error: Option<&Refusal>) -> Opti
     match health_error {
         Some(error) => Some(error.cause),
         // The refreshes of idle OAuth grants are suspended until an operator acts.
-        None if has_refresh_token(upstream) && upstream.context.grants.is_upkeep_held() => {
+        None if has_refresh_token(upstream) && upstream.context.grants.is_upkeep_suspended() => {
             Some(Reason::RefreshesHeld)
         }
         None => cause_within_proxy(upstream),

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     config::{Selection, Tenant},
     connection::Pool,
-    credential::Credentials,
+    credential::{Credentials, lacks_secrets},
     parts::{reason::Reason, refusal::Refusal},
 };
 
@@ -92,7 +92,7 @@ impl Instance {
         let inherited_pool = previous_with_same_config.map(|old| &old.pool);
         let pool = match upstream.pool.as_ref().or(inherited_pool) {
             Some(pool) => pool.clone(),
-            None => Arc::new(tenant_pool(upstream, &origin)?),
+            None => Arc::new(upstream.open_pool(&origin).map_err(Refusal::misconfigured)?),
         };
         Ok(Instance {
             upstream: upstream.clone(),
@@ -144,14 +144,6 @@ impl Instance {
     }
 }
 
-/// Creates the connection pool of a tenant that has its own host.
-fn tenant_pool(upstream: &Upstream, origin: &Origin) -> Result<Pool, Refusal> {
-    // `Pool::new` asks for the TLS settings of a file of certificate authorities. The upstream has loaded that file already.
-    let loaded_tls =
-        &mut |_file: Option<&_>| upstream.tenants_tls.clone().ok_or("the upstream has no tenants")?;
-    Pool::new(origin, &upstream.config, loaded_tls).map_err(Refusal::misconfigured)
-}
-
 /// Reads a tenant's credentials. If its files exist but cannot be used, for example while they are being replaced, the tenant keeps
 /// the credentials that it had. Errors do not reveal the names of files to callers.
 fn tenant_credentials(
@@ -165,7 +157,7 @@ fn tenant_credentials(
         let message = "the proxy has not been able to read the tenants from its store; its log says why";
         return Err(Refusal::unavailable(Reason::StoreUnavailable, message));
     }
-    if Credentials::are_missing(&upstream.config, tenant) {
+    if lacks_secrets(&upstream.config, tenant) {
         return Err(no_credential(tenant));
     }
     match upstream.open_credentials(tenant) {

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     config::{Selection, Tenant},
-    credential::{Credentials, instance_of},
+    credential::{Credentials, instance_of, lacks_secrets},
     parts::{reason::Reason, refusal::Refusal},
 };
 
@@ -50,6 +50,12 @@ pub struct Instances {
     failing: Mutex<BTreeMap<String, TenantFailure>>,
     /// The tenants whose calls were refused for lack of a credential. `sweep` copies the frequent ones into `failing`.
     refused: RefusedTenants,
+}
+
+/// A tenant whose own credentials get no OAuth access token.
+struct TenantWithoutToken {
+    tenant: Arc<Tenant>,
+    credentials: Arc<Credentials>,
 }
 
 impl Instances {
@@ -143,7 +149,7 @@ impl Instances {
         recent
             .iter()
             .chain(only_stored)
-            .filter(|(_, failure)| self.is_current(&failure.tenant))
+            .filter(|(_, failure)| self.is_latest_version(&failure.tenant))
             .map(|(name, failure)| (name.clone(), failure.clone()))
             .collect()
     }
@@ -151,23 +157,23 @@ impl Instances {
     /// Why this tenant gets no access token, if it has had recent calls.
     pub(crate) fn failure_of(&self, instance: &str) -> Option<String> {
         let failure = self.failing.lock().get(instance)?.clone();
-        self.is_current(&failure.tenant).then_some(failure.message)
+        self.is_latest_version(&failure.tenant).then_some(failure.message)
     }
 
     /// Whether this copy of a tenant is its latest version. Connecting or removing a tenant creates a new version.
-    fn is_current(&self, tenant: &Tenant) -> bool {
+    fn is_latest_version(&self, tenant: &Tenant) -> bool {
         self.upstream.tenant(&tenant.name).version == tenant.version
     }
 
     /// Drops idle instances, and rebuilds the list of failing tenants. Also retries their OAuth refreshes, so that they can
     /// recover without a new call.
     pub(crate) fn sweep(&self) {
-        let without_access_token = self.drop_idle();
+        let without_access_token = self.drop_idle_and_find_failing();
         self.rebuild_failing(without_access_token);
     }
 
     /// Drops idle instances and connections. Returns the tenants whose own credentials have a problem.
-    fn drop_idle(&self) -> Vec<(Arc<Tenant>, Arc<Credentials>)> {
+    fn drop_idle_and_find_failing(&self) -> Vec<TenantWithoutToken> {
         let tenants_have_own_pools = self.upstream.pool.is_none();
         let tenants_have_own_credentials = self.upstream.credentials.is_none();
         let mut without_access_token = Vec::new();
@@ -176,7 +182,10 @@ impl Instances {
                 instance.pool.sweep();
             }
             if tenants_have_own_credentials && instance.credentials.problem().is_some() {
-                without_access_token.push((instance.tenant.clone(), instance.credentials.clone()));
+                without_access_token.push(TenantWithoutToken {
+                    tenant: instance.tenant.clone(),
+                    credentials: instance.credentials.clone(),
+                });
             }
             // Calls replace their instance every few seconds, so an old instance is an idle one.
             instance.opened_at.elapsed() < IDLE_FOR
@@ -185,12 +194,12 @@ impl Instances {
     }
 
     /// Checks each failing tenant again, and lists those that still fail. This reads files, so it runs without the table's lock.
-    fn rebuild_failing(&self, without_access_token: Vec<(Arc<Tenant>, Arc<Credentials>)>) {
+    fn rebuild_failing(&self, without_access_token: Vec<TenantWithoutToken>) {
         let config = &self.upstream.config;
         let mut failures = self.refused.sweep();
-        failures.retain(|_, failure| Credentials::are_missing(config, &failure.tenant));
-        for (tenant, credentials) in without_access_token {
-            if !self.is_current(&tenant) || Credentials::are_missing(config, &tenant) {
+        failures.retain(|_, failure| lacks_secrets(config, &failure.tenant));
+        for TenantWithoutToken { tenant, credentials } in without_access_token {
+            if !self.is_latest_version(&tenant) || lacks_secrets(config, &tenant) {
                 continue;
             }
             // This reads the secrets again and starts a refresh if one is due. A changed secret clears the problem.

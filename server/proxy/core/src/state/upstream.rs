@@ -11,7 +11,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tollgate_net::secret::Secret;
 use tollgate_vendors::{
     preset::{Preset, Presets},
-    route::{Match, OriginPattern, Routes, TENANT},
+    route::{Match, Origin, OriginPattern, Routes, TENANT},
     usage::UsageForm,
 };
 use tracing::warn;
@@ -26,7 +26,7 @@ use super::{
 use crate::{
     config::{CredentialConfig, Selector, Tenant, UpstreamConfig},
     connection::{Pool, TlsConfigBuilder},
-    credential::Credentials,
+    credential::{Credentials, lacks_secrets},
     parts::refusal::Refusal,
 };
 
@@ -49,7 +49,7 @@ pub struct Upstream {
     /// Verifies the vendor's webhooks. `None` if there is no secret, or if each tenant has its own.
     pub webhook_secret: Option<Secret>,
     /// The TLS settings for tenants' connections, or why they could not be loaded. `None` if the upstream has no tenants.
-    pub tenants_tls: Option<Result<Arc<ClientConfig>, String>>,
+    tenants_tls: Option<Result<Arc<ClientConfig>, String>>,
     /// The definition of the upstream's resource, which may be a template.
     pub definition: Arc<LiveDefinition>,
     /// The calls that wait for a permit.
@@ -157,15 +157,24 @@ impl Upstream {
 
     /// Reads a tenant's own credentials.
     pub(crate) fn open_credentials(&self, tenant: &Tenant) -> Result<Credentials, String> {
-        // The file of certificate authorities that `Credentials::open` asks for is loaded already.
-        let loaded_tls =
-            &mut |_file: Option<&_>| self.tenants_tls.clone().ok_or("the upstream has no tenants")?;
-        Credentials::open(&self.context.grants, &self.config, tenant, loaded_tls)
+        Credentials::open(&self.context.grants, &self.config, tenant, &mut |_file: Option<&_>| {
+            self.loaded_tls()
+        })
+    }
+
+    /// Creates the connection pool of a tenant that has its own host.
+    pub(super) fn open_pool(&self, origin: &Origin) -> Result<Pool, String> {
+        Pool::new(origin, &self.config, &mut |_file: Option<&_>| self.loaded_tls())
+    }
+
+    /// The TLS settings from the upstream's file of certificate authorities, which `new` has loaded for all tenants.
+    fn loaded_tls(&self) -> Result<Arc<ClientConfig>, String> {
+        self.tenants_tls.clone().ok_or("the upstream has no tenants")?
     }
 
     /// Whether the tenant certainly has no credential. Nothing is certain until the tenants have been read from the store.
     pub fn lacks_credential(&self, tenant: &str) -> bool {
-        !self.context.tenants.is_incomplete() && Credentials::are_missing(&self.config, &self.tenant(tenant))
+        !self.context.tenants.is_incomplete() && lacks_secrets(&self.config, &self.tenant(tenant))
     }
 
     /// The upstream's preset. Its name comes from the configuration, else from the resource's definition, else from the first

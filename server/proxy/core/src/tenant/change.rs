@@ -12,7 +12,7 @@ use tollgate_net::secret::{Hidden, Secret, SecretSource};
 
 use crate::{
     config::{Tenant, TenantSecrets, check_tenant},
-    credential::{Credentials, Trigger, read_key},
+    credential::{Trigger, hashes_of_files, lacks_secrets, read_key},
     parts::{reason::Reason, refusal::Refusal, wall_time},
     state::{context::Context, upstream::Upstream, upstreams::Upstreams},
 };
@@ -61,7 +61,7 @@ impl NamedTenant {
         let was_ever_removed = tenant.removed_at > 0;
         was_ever_removed
             && !tenant.secrets.is_lost
-            && self.upstreams.iter().all(|upstream| Credentials::are_missing(&upstream.config, &tenant))
+            && self.upstreams.iter().all(|upstream| lacks_secrets(&upstream.config, &tenant))
     }
 
     /// Whether the store has lost the tenant's last change, as after a restore from a backup. That change may have been a
@@ -139,7 +139,7 @@ impl NamedTenant {
         let mut fields = Vec::new();
         let mut has_webhook_secret = false;
         for upstream in &self.upstreams {
-            fields.extend(upstream.config.tenants_fields().map(|(field, _)| field));
+            fields.extend(upstream.config.per_tenant_secrets().map(|(field, _)| field));
             has_webhook_secret |=
                 upstream.config.webhook_secret.as_ref().is_some_and(SecretSource::is_tenants_own);
         }
@@ -152,9 +152,10 @@ impl NamedTenant {
     /// Builds the value that replaces the tenant's secrets when it is removed. The value identifies the tenant's current
     /// credential files by their hashes, so that the proxy ignores these files even if they stay on disk.
     pub fn removal(&self) -> TenantSecrets {
-        let hashes = self.upstreams.iter().flat_map(|upstream| {
-            Credentials::hashes_of_files(&upstream.config, tenant_name_in(&self.instance))
-        });
+        let hashes = self
+            .upstreams
+            .iter()
+            .flat_map(|upstream| hashes_of_files(&upstream.config, tenant_name_in(&self.instance)));
         let mut ignored_hashes: Vec<_> = hashes.flatten().collect();
 
         // If no file could be hashed, store the current time instead. The proxy then ignores all files that are older.

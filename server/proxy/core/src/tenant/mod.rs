@@ -5,11 +5,13 @@
 //! tokens of idle tenants so that they do not expire.
 
 mod change;
-mod survey;
+mod list;
+mod snapshot;
 mod upkeep;
 
 pub use self::{
     change::{NamedTenant, WEBHOOK_SECRET, apply_change},
-    survey::{TenantStatus, has_refresh_token, has_refresh_tokens, list_tenants},
-    upkeep::{FormerGrants, cache_saved_grant, keep_grants},
+    list::{TenantStatus, list_tenants},
+    snapshot::{has_refresh_token, has_refresh_tokens},
+    upkeep::{FormerGrants, cache_saved_grant, maintain_grants_once},
 };

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tollgate_runtime::clock;
 use tracing::debug;
 
-use super::survey::{FoundTenant, TenantSnapshot, serves};
+use super::snapshot::{FoundTenant, TenantSnapshot, serves};
 use crate::{
     config::OAuthConfig,
     credential::{GrantId, Owner, Record, Trigger},
@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The interval grows to this multiple of the time that reading the tenants took, which bounds the load of many tenants.
-const INTERVAL_PER_SURVEY_TIME: u32 = 20;
+const INTERVAL_PER_SNAPSHOT_TIME: u32 = 20;
 const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 /// When an idle grant is tried again after the server has rejected it, and after any other failure.
@@ -39,7 +39,7 @@ const CONCURRENT_REFRESHES: usize = 4;
 const REFRESH_WITHIN: Duration = Duration::from_secs(10);
 
 /// Runs one round of maintenance, and returns how long the caller should sleep before the next round.
-pub async fn keep_grants(context: &Context, upstreams: &Upstreams) -> Duration {
+pub async fn maintain_grants_once(context: &Context, upstreams: &Upstreams) -> Duration {
     let began = Instant::now();
     // Retry soon if the tenants have not been read from the store yet. A removed tenant's leftover file would still look valid.
     if context.tenants.is_incomplete() {
@@ -52,18 +52,18 @@ pub async fn keep_grants(context: &Context, upstreams: &Upstreams) -> Duration {
             return INTERVAL_AFTER_FAILURE;
         }
     };
-    let survey_time = began.elapsed();
+    let snapshot_time = began.elapsed();
 
     publish_failing_tenants(context, &snapshot);
     register_and_erase_grants(context, upstreams, &snapshot).await;
     // Skip the refreshes while they are suspended, as they are if the store may be a restored copy.
-    if !context.grants.is_upkeep_held() {
+    if !context.grants.is_upkeep_suspended() {
         stream::iter(&snapshot.found)
             .for_each_concurrent(CONCURRENT_REFRESHES, |found| refresh_if_due(found, &snapshot))
             .await;
     }
 
-    time_until_next_round(&snapshot, survey_time)
+    time_until_next_round(&snapshot, snapshot_time)
 }
 
 /// Replaces the list of failing tenants that the proxy's reports show.
@@ -78,16 +78,16 @@ fn publish_failing_tenants(context: &Context, snapshot: &TenantSnapshot) {
     *context.failing_grants.lock() = failing;
 }
 
-/// `survey_time` is how long it took to read the snapshot.
-fn time_until_next_round(snapshot: &TenantSnapshot, survey_time: Duration) -> Duration {
+/// `snapshot_time` is how long it took to read the snapshot.
+fn time_until_next_round(snapshot: &TenantSnapshot, snapshot_time: Duration) -> Duration {
     // Make at least four rounds within each grant's `refresh_every`.
     let mut interval = INTERVAL;
     for found in &snapshot.found {
-        for (_, config) in found.grants.iter().flatten() {
-            interval = interval.min(config.refresh_every / 4);
+        for grant in found.grants.iter().flatten() {
+            interval = interval.min(grant.config.refresh_every / 4);
         }
     }
-    interval.max(survey_time * INTERVAL_PER_SURVEY_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    interval.max(snapshot_time * INTERVAL_PER_SNAPSHOT_TIME).clamp(INTERVAL_MIN, INTERVAL_MAX)
 }
 
 /// Remembers a grant's record that a proxy has saved in the store, so that calls can use it while the store is down.
@@ -113,7 +113,7 @@ impl FormerGrants {
     /// Erases the collected grants and all other grants of removed tenants. A grant that another tenant uses is kept.
     pub async fn erase(self, context: &Context, upstreams: &Upstreams) -> Result<(), String> {
         let snapshot = TenantSnapshot::take(context, upstreams, None).await?;
-        for record in snapshot.unused() {
+        for record in snapshot.unused_records() {
             if self.0.contains(&record.id) || has_removed_owner(context, upstreams, record) {
                 context.grants.erase(record).await?;
             }
@@ -127,8 +127,8 @@ async fn register_and_erase_grants(context: &Context, upstreams: &Upstreams, sna
     let current_owners: HashSet<_> = snapshot.found.iter().map(FoundTenant::owner).collect();
     let mut problems = Vec::new();
     for (index, found) in snapshot.found.iter().enumerate() {
-        for (configured_token, _) in found.grants.iter().flatten() {
-            let id = GrantId::of(configured_token);
+        for grant in found.grants.iter().flatten() {
+            let id = grant.id();
             let record = snapshot.records.get(&id);
             let valid_owner = record.map(|record| &record.owner).filter(|owner| {
                 current_owners.contains(*owner) || may_belong_to_other_proxy(upstreams, owner)
@@ -139,11 +139,11 @@ async fn register_and_erase_grants(context: &Context, upstreams: &Upstreams, sna
             // tracks versions in order to refuse a refresh with an outdated token.
             if is_first_tenant_of_grant && (valid_owner.is_none() || is_unreported) {
                 let owner = valid_owner.cloned().unwrap_or_else(|| found.owner());
-                problems.extend(context.grants.register(configured_token, &owner).await.err());
+                problems.extend(context.grants.register(&grant.first_refresh_token, &owner).await.err());
             }
         }
     }
-    for record in snapshot.unused().filter(|record| has_removed_owner(context, upstreams, record)) {
+    for record in snapshot.unused_records().filter(|record| has_removed_owner(context, upstreams, record)) {
         problems.extend(context.grants.erase(record).await.err());
     }
 
@@ -164,9 +164,8 @@ fn has_removed_owner(context: &Context, upstreams: &Upstreams, record: &Record) 
 
 async fn refresh_if_due(found: &FoundTenant, snapshot: &TenantSnapshot) {
     let mut grants = found.grants.iter().flatten();
-    let has_due_grant = grants.any(|(configured_token, config)| {
-        snapshot.records.get(&GrantId::of(configured_token)).is_some_and(|record| is_due(record, config))
-    });
+    let has_due_grant = grants
+        .any(|grant| snapshot.records.get(&grant.id()).is_some_and(|record| is_due(record, &grant.config)));
     // Skip an upstream whose calls share one grant (`credentials` is set). That grant stays loaded and refreshes itself.
     let upstream = &found.instances.upstream;
     if has_due_grant
@@ -185,7 +184,7 @@ fn is_due(record: &Record, config: &OAuthConfig) -> bool {
             since_last_try >= RETRY_REJECTED_AFTER.min(config.refresh_every)
         }
         (Some(_), _) => since_last_try >= RETRY_AFTER.min(config.refresh_every),
-        (None, Some(token)) => token.may_lapse(config.refresh_every),
+        (None, Some(token)) => token.refresh_token_may_lapse(config.refresh_every),
         (None, None) => since_last_try >= config.refresh_every,
     }
 }

@@ -22,6 +22,13 @@ use super::{
 /// A claim outlasts the request for a token.
 pub const CLAIM_DURATION: Duration = TIMEOUT.saturating_add(Duration::from_secs(10));
 
+/// Whether this proxy may use a refresh token. If not, the variant has the address of the other proxy.
+pub enum Claim {
+    Granted,
+    InUseBy(String),
+    SpentBy(String),
+}
+
 pub struct Claims {
     client: Client,
     /// The proxy's own address.
@@ -35,12 +42,16 @@ impl Claims {
         Claims { client, address, reported: Mutex::default() }
     }
 
-    /// Claims the record's refresh token. `Ok(None)` means that the proxy may use it, and `Ok(Some(_))` describes a conflict.
-    pub async fn claim(&self, record: &Record) -> Result<Option<ClaimRefreshResponse>, Error> {
+    /// Claims the record's refresh token.
+    pub async fn claim(&self, record: &Record) -> Result<Claim, Error> {
         self.reported.lock().remove(&record.id);
         let response = self.send(record, CLAIM_DURATION).await?;
         // The cluster signals a conflict by naming the other proxy.
-        Ok(response.filter(|response| !response.other_address.is_empty()))
+        Ok(match response.filter(|response| !response.other_address.is_empty()) {
+            None => Claim::Granted,
+            Some(conflict) if conflict.is_spent => Claim::SpentBy(conflict.other_address),
+            Some(conflict) => Claim::InUseBy(conflict.other_address),
+        })
     }
 
     /// Reports the record's version, which ends this proxy's claim. The caller must hold the grant's lock in the vault.

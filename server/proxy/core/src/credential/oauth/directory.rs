@@ -154,9 +154,8 @@ fn read(file: &Path, id: &GrantId) -> io::Result<Content> {
     let Ok(mut record @ Record { format: FORMAT, .. }) = serde_json::from_slice(&bytes) else {
         return Err(io::Error::other("is damaged or from a newer version; configure a new refresh token"));
     };
-    // Fill in the fields that files from older versions lack.
     let modified_at = fs::metadata(file)?.mtime().try_into().unwrap_or_default();
-    record.complete(id, modified_at);
+    record.fill_in_missing_fields(id, modified_at);
     Ok(Content::Record(Box::new(record)))
 }
 

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use ring::digest::{SHA256, digest};
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 use tollgate_net::{BoxError, root_cause, secret::Secret};
@@ -24,11 +23,12 @@ use tollgate_vendors::route::Origin;
 use super::{
     assertion::{self, Claims},
     response::Fields,
+    token::{AccessToken, IssuedTokens, RefreshError},
 };
 use crate::{
     config::{OAuthConfig, UpstreamConfig},
     connection::{Connector, TlsConfigBuilder},
-    parts::{body::Buffered, hex, reason::Reason, refusal::Refusal},
+    parts::{body::Buffered, hex, reason::Reason},
 };
 
 /// The timeout is long, because a response that the proxy gives up on may hold the only valid refresh token.
@@ -37,12 +37,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const DETAIL_CHARACTERS_MAX: usize = 200;
 const RETRY_AFTER_SECONDS_MAX: u64 = 600;
-
-/// A token is refreshed when a quarter of its lifetime is left, or this many seconds if that is less.
-const REFRESH_SECONDS_MAX: u64 = 300;
-
-/// A token is no longer sent when a tenth of its lifetime is left, or this many seconds if that is less.
-const MARGIN_SECONDS_MAX: u64 = 10;
 
 pub struct Endpoint {
     pub config: OAuthConfig,
@@ -57,45 +51,6 @@ pub struct Endpoint {
     /// Whether Basic authentication form-encodes the client's id and secret, as the RFC says. Many servers expect them unencoded,
     /// so `request` tries both ways, and remembers here which has worked.
     encodes_basic: AtomicBool,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub struct AccessToken {
-    pub secret: String,
-    /// The Unix time at which the token was requested.
-    pub requested_at: u64,
-    /// The lifetime in seconds. Salesforce states none, so its tokens are used until it rejects them.
-    pub expires_in: Option<u64>,
-    /// The lifetime in seconds of the refresh token that came with it, if the server states one.
-    #[serde(default)]
-    pub refresh_expires_in: Option<u64>,
-    /// Whether the token was loaded from storage rather than just issued. The vendor may have revoked such a token long ago.
-    #[serde(skip)]
-    pub is_stored: bool,
-}
-
-/// The result of a request. A response can have a new refresh token even if its access token is unusable.
-pub struct IssuedTokens {
-    pub access: Result<AccessToken, RefreshError>,
-    pub refresh_token: Option<String>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub struct RefreshError {
-    pub message: String,
-    /// The server has rejected the request, so a retry is unlikely to help.
-    pub is_lasting: bool,
-    /// The code of the exact cause. Empty if the token endpoint is not the cause, or if an earlier version has stored the error.
-    #[serde(default)]
-    cause: String,
-    #[serde(skip)]
-    pub retry_after: Duration,
-}
-
-impl RefreshError {
-    fn with_cause(self, cause: Reason) -> RefreshError {
-        RefreshError { cause: cause.code().to_owned(), ..self }
-    }
 }
 
 impl Endpoint {
@@ -138,9 +93,9 @@ impl Endpoint {
 
     /// Whether it is time to get the next token.
     pub fn is_due(&self, token: &AccessToken) -> bool {
-        let expires_soon = token.ends_within(|lifetime| (lifetime / 4).min(REFRESH_SECONDS_MAX));
+        let expires_soon = token.expires_soon();
         let has_refresh_token = self.first_refresh_token.is_some();
-        expires_soon || (has_refresh_token && token.may_lapse(self.config.refresh_every))
+        expires_soon || (has_refresh_token && token.refresh_token_may_lapse(self.config.refresh_every))
     }
 
     pub fn first_refresh_token(&self) -> Option<Arc<str>> {
@@ -168,7 +123,10 @@ impl Endpoint {
         let response = match self.post_in_either_encoding(refresh_token).await {
             Ok(response) => response,
             Err(error) => {
-                return self.temporary(&root_cause(&*error)).with_cause(Reason::TokenEndpointDown).into();
+                return self
+                    .temporary_error(&root_cause(&*error))
+                    .with_cause(Reason::TokenEndpointDown)
+                    .into();
             }
         };
 
@@ -332,7 +290,7 @@ impl Endpoint {
             is_lasting: !is_temporary,
             retry_after: Duration::from_secs(retry_after_seconds.unwrap_or(0).min(RETRY_AFTER_SECONDS_MAX)),
             ..self
-                .temporary(&format!("it responds with {status} and no token{detail}{advice}"))
+                .temporary_error(&format!("it responds with {status} and no token{detail}{advice}"))
                 .with_cause(cause)
         }
     }
@@ -350,16 +308,16 @@ impl Endpoint {
     }
 
     /// Builds an error that a retry is unlikely to fix.
-    pub fn permanent(&self, explanation: &str) -> RefreshError {
-        RefreshError { is_lasting: true, ..self.temporary(explanation) }
+    pub fn lasting_error(&self, explanation: &str) -> RefreshError {
+        RefreshError { is_lasting: true, ..self.temporary_error(explanation) }
     }
 
     /// Builds an error that a retry may fix.
-    pub fn temporary(&self, explanation: &str) -> RefreshError {
+    pub fn temporary_error(&self, explanation: &str) -> RefreshError {
         let tenant = &self.config.tenant;
         let for_tenant = if tenant.is_empty() { String::new() } else { format!(" for the tenant {tenant}") };
         let message = format!("cannot get an OAuth access token{for_tenant} from {self}: {explanation}");
-        RefreshError { message, is_lasting: false, cause: String::new(), retry_after: Duration::ZERO }
+        RefreshError::temporary(message)
     }
 }
 
@@ -367,44 +325,6 @@ impl Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.config.token_url.origin, self.config.token_url.target.path())
-    }
-}
-
-impl AccessToken {
-    /// Whether the refresh token should be used now, so that it does not expire from disuse. That is so once this access token is
-    /// as old as `idle_max`, or as half of the refresh token's lifetime.
-    pub fn may_lapse(&self, idle_max: Duration) -> bool {
-        let idle_max =
-            idle_max.as_secs().min(self.refresh_expires_in.map_or(u64::MAX, |lifetime| lifetime.div_ceil(2)));
-        clock::unix_seconds().saturating_sub(self.requested_at) >= idle_max
-    }
-
-    /// Whether calls can still use this token.
-    pub fn is_valid(&self) -> bool {
-        !self.ends_within(|lifetime| (lifetime / 10).min(MARGIN_SECONDS_MAX))
-    }
-
-    /// Whether at most `margin(lifetime)` seconds of the token's lifetime remain. False if it has no stated lifetime.
-    fn ends_within(&self, margin: impl Fn(u64) -> u64) -> bool {
-        let age = clock::unix_seconds().saturating_sub(self.requested_at);
-        self.expires_in.is_some_and(|lifetime| age >= lifetime - margin(lifetime))
-    }
-}
-
-impl From<RefreshError> for IssuedTokens {
-    fn from(error: RefreshError) -> IssuedTokens {
-        IssuedTokens { access: Err(error), refresh_token: None }
-    }
-}
-
-impl From<RefreshError> for Refusal {
-    fn from(error: RefreshError) -> Refusal {
-        let refusal = if error.is_lasting {
-            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, Reason::NoAccessToken, error.message)
-        } else {
-            Refusal::unavailable(Reason::NoAccessToken, error.message)
-        };
-        Refusal { cause: Reason::from_code(&error.cause).unwrap_or(refusal.reason), ..refusal }
     }
 }
 

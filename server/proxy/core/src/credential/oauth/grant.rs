@@ -14,9 +14,11 @@ use tracing::{info, warn};
 
 use super::{
     RefreshContext,
-    endpoint::{AccessToken, Endpoint, RefreshError},
+    endpoint::Endpoint,
     record::{GrantId, Owner},
     rejections::Rejections,
+    table::Trigger,
+    token::{AccessToken, RefreshError},
 };
 use crate::parts::refusal::Refusal;
 
@@ -33,15 +35,6 @@ const DOUBLINGS_MAX: u32 = 5;
 /// longer.
 const FALL_BACK_AFTER: Duration = Duration::from_secs(1);
 
-/// The cause of a refresh.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Trigger {
-    /// A call needs the access token, or a tenant is being connected.
-    Request,
-    /// The proxy keeps the grant fresh by itself.
-    Upkeep,
-}
-
 /// The result of a refresh that has not failed.
 pub(super) enum RefreshOutcome {
     Token(AccessToken),
@@ -55,7 +48,7 @@ pub struct Grant {
     pub(super) endpoint: Endpoint,
     pub(super) owner: Owner,
     /// What all grants share, such as the vault and the running refresh tasks.
-    pub(super) common: Arc<RefreshContext>,
+    pub(super) context: Arc<RefreshContext>,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -77,8 +70,8 @@ struct State {
 }
 
 impl Grant {
-    pub(super) fn new(endpoint: Endpoint, owner: Owner, common: Arc<RefreshContext>) -> Grant {
-        Grant { endpoint, owner, common, state: Mutex::default(), changed: Notify::new() }
+    pub(super) fn new(endpoint: Endpoint, owner: Owner, context: Arc<RefreshContext>) -> Grant {
+        Grant { endpoint, owner, context, state: Mutex::default(), changed: Notify::new() }
     }
 
     pub fn identity(&self) -> Arc<str> {
@@ -110,10 +103,10 @@ impl Grant {
             if self.access_token(rejected).is_some() {
                 return Ok(());
             }
-            if let Some(suspension_reason) = self.common.suspension_reason(Trigger::Request)
+            if let Some(suspension_reason) = self.context.suspension_reason(Trigger::Request)
                 && self.state.lock().was_suspended
             {
-                return Err(self.endpoint.permanent(suspension_reason).into());
+                return Err(self.endpoint.lasting_error(suspension_reason).into());
             }
 
             let (failure, is_refreshing) = {
@@ -123,7 +116,7 @@ impl Grant {
             match failure {
                 Some(failure) if failure.is_lasting && !is_refreshing => return Err(failure.into()),
                 failure if Instant::now() >= deadline => {
-                    let unanswered = || self.endpoint.temporary("it has not responded yet");
+                    let unanswered = || self.endpoint.temporary_error("it has not responded yet");
                     return Err(failure.unwrap_or_else(unanswered).into());
                 }
                 // Nothing signals the end of the pause after a failed refresh, so wake up regularly to start the next one.
@@ -203,11 +196,11 @@ impl Grant {
 
     fn refresh_if_due(self: &Arc<Grant>, state: &mut State, trigger: Trigger) {
         let may_start = !state.is_refreshing && state.next_refresh.is_none_or(|time| time <= Instant::now());
-        let is_still_suspended = state.was_suspended && self.common.suspension_reason(trigger).is_some();
-        let is_shutting_down = || self.common.refreshes.is_closed();
+        let is_still_suspended = state.was_suspended && self.context.suspension_reason(trigger).is_some();
+        let is_shutting_down = || self.context.refreshes.is_closed();
         if self.needs_refresh(state) && may_start && !is_still_suspended && !is_shutting_down() {
             state.is_refreshing = true;
-            self.common.refreshes.spawn(self.clone().refresh(trigger));
+            self.context.refreshes.spawn(self.clone().refresh(trigger));
         }
     }
 
@@ -271,7 +264,9 @@ impl Grant {
 
     /// Switches to the access token that this proxy has last seen in the vault, if that token is newer.
     fn fall_back(&self, first_refresh_token: &str) {
-        let Some(record) = self.common.vault.last_seen.get(&GrantId::of(first_refresh_token)) else { return };
+        let Some(record) = self.context.vault.last_seen.get(&GrantId::of(first_refresh_token)) else {
+            return;
+        };
         let mut state = self.state.lock();
         let Some(token) = self.stored_token(&record, state.rejected.as_deref()) else { return };
         let is_newer = state.token.as_ref().is_none_or(|current| {

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::{
     directory::{Content, Directory, LockedFile},
     record::{GrantId, Record},
-    vault::GrantTable,
+    table::GrantTable,
 };
 
 /// A grant that is still in a state directory.

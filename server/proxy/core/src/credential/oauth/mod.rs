@@ -23,6 +23,8 @@ mod record;
 mod rejections;
 mod response;
 mod rotation;
+mod table;
+mod token;
 mod vault;
 
 use std::{
@@ -38,10 +40,10 @@ use tollgate_client::Client;
 
 pub use self::{
     assertion::read_key,
-    grant::{Grant, Trigger},
+    grant::Grant,
     grant_file::GrantFile,
     record::{GrantId, Owner, Record},
-    vault::{GrantTable, LockedRow, RowLock},
+    table::{GrantTable, LockedRow, RowLock, Trigger},
 };
 use self::{claims::Claims, directory::Directory, endpoint::Endpoint, vault::Vault};
 use super::Tenants;
@@ -52,7 +54,7 @@ use crate::{
 
 /// All grants of a proxy. A grant outlives a reload of the configuration, and upstreams with equal settings share it.
 pub struct Grants {
-    common: Arc<RefreshContext>,
+    context: Arc<RefreshContext>,
     in_use: Mutex<HashMap<GrantKey, Weak<Grant>>>,
 }
 
@@ -89,14 +91,14 @@ impl Grants {
         tenants: Arc<Tenants>,
     ) -> Grants {
         let shared_store = store.clone().filter(|store| store.is_shared());
-        let common = RefreshContext {
+        let context = RefreshContext {
             vault: Vault::new(Directory(settings.state_dir.clone()), shared_store, tenants.clone()),
             store,
             claims: Claims::new(client, settings.name.clone()),
             tenants,
             refreshes: TaskTracker::new(),
         };
-        Grants { common: Arc::new(common), in_use: Mutex::default() }
+        Grants { context: Arc::new(context), in_use: Mutex::default() }
     }
 
     /// Returns the grant with these settings, and creates it unless it is already in use.
@@ -124,52 +126,52 @@ impl Grants {
             tenant: config.tenant.clone(),
             removed_at: config.removed_at,
         };
-        let grant = Arc::new(Grant::new(endpoint, owner, self.common.clone()));
+        let grant = Arc::new(Grant::new(endpoint, owner, self.context.clone()));
         in_use.insert(key, Arc::downgrade(&grant));
         Ok(grant)
     }
 
     /// Checks that refresh tokens can be stored.
     pub fn prepare(&self) -> Result<(), String> {
-        self.common.vault.prepare()
+        self.context.vault.prepare()
     }
 
     /// The records of all grants. If the store is shared, first moves the records that `is_own` selects from their files into it.
-    pub async fn records(&self, is_own: impl Fn(&Record) -> bool) -> Result<Vec<Record>, String> {
-        self.common.vault.repair_and_read_all(is_own).await
+    pub async fn repair_and_read_all(&self, is_own: impl Fn(&Record) -> bool) -> Result<Vec<Record>, String> {
+        self.context.vault.repair_and_read_all(is_own).await
     }
 
     pub async fn record(&self, id: &GrantId) -> Result<Option<Record>, String> {
-        self.common.vault.record(id).await
+        self.context.vault.record(id).await
     }
 
     /// Why the grant's file cannot be read, if the records are in files.
     pub async fn file_problem(&self, id: &GrantId) -> Option<String> {
-        self.common.vault.file_problem(id).await
+        self.context.vault.file_problem(id).await
     }
 
     /// Takes note of a record that a proxy has saved in the store, so that calls can use it while the store is down.
     pub fn cache_saved_record(&self, record: &[u8]) {
         // An unreadable record is reported when its grant is locked.
         if let Ok(record) = serde_json::from_slice(record) {
-            self.common.vault.last_seen.update(&record);
+            self.context.vault.last_seen.update(&record);
         }
     }
 
     /// Whether the refreshes of idle grants wait for an operator.
-    pub fn is_upkeep_held(&self) -> bool {
-        self.common.suspension_reason(Trigger::Upkeep).is_some()
+    pub fn is_upkeep_suspended(&self) -> bool {
+        self.context.suspension_reason(Trigger::Upkeep).is_some()
     }
 
     /// Whether the cluster has yet to learn the record's version.
     pub fn is_unreported(&self, record: &Record) -> bool {
-        self.common.claims.is_unreported(record)
+        self.context.claims.is_unreported(record)
     }
 
     /// Makes sure that a grant has a stored record with this owner, and that the cluster knows the record's version.
     /// `first_refresh_token` is the token that the operator has configured, which identifies the grant.
     pub async fn register(&self, first_refresh_token: &str, owner: &Owner) -> Result<(), String> {
-        let RefreshContext { vault, claims, tenants, .. } = &*self.common;
+        let RefreshContext { vault, claims, tenants, .. } = &*self.context;
         let max_wait = Duration::ZERO;
         let mut locked = vault.lock(&GrantId::of(first_refresh_token), max_wait).await?;
         let is_new_owner = locked.record.as_ref().is_none_or(|stored| stored.owner != *owner);
@@ -187,7 +189,7 @@ impl Grants {
     /// Erases a grant, unless it has got another owner. Waits for a refresh in flight.
     pub async fn erase(&self, record: &Record) -> Result<(), String> {
         let longest_refresh = claims::CLAIM_DURATION;
-        let locked = self.common.vault.lock(&record.id, longest_refresh).await?;
+        let locked = self.context.vault.lock(&record.id, longest_refresh).await?;
         if locked.record.as_ref().is_some_and(|stored| stored.owner == record.owner) {
             locked.erase(&record.id).await?;
         }
@@ -201,7 +203,7 @@ impl Grants {
 
     /// Starts no more refreshes, and waits for those in flight, whose refresh tokens would otherwise be lost.
     pub async fn close(&self) {
-        self.common.refreshes.close();
-        self.common.refreshes.wait().await;
+        self.context.refreshes.close();
+        self.context.refreshes.wait().await;
     }
 }

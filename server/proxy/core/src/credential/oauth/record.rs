@@ -12,7 +12,7 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use tollgate_runtime::clock;
 
-use super::endpoint::{AccessToken, IssuedTokens, RefreshError};
+use super::token::{AccessToken, IssuedTokens, RefreshError};
 use crate::parts::{hex, refusal::Refusal};
 
 /// The version of a record's JSON layout.
@@ -101,7 +101,7 @@ impl Record {
     }
 
     /// Fills in the fields that version 0.4.0 leaves out. `written_at` is the Unix time of its file.
-    pub fn complete(&mut self, id: &GrantId, written_at: u64) {
+    pub fn fill_in_missing_fields(&mut self, id: &GrantId, written_at: u64) {
         // Recognize a record of version 0.4.0 by its missing id.
         if self.id != *id {
             self.tried_at = self.access.as_ref().map_or(written_at, |token| token.requested_at);

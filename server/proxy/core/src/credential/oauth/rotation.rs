@@ -10,10 +10,12 @@ use tokio::time::{Instant, sleep};
 use tollgate_runtime::clock;
 
 use super::{
-    claims,
-    endpoint::{AccessToken, IssuedTokens, RefreshError, TIMEOUT},
-    grant::{Grant, PAUSE_MIN, RefreshOutcome, Trigger},
+    claims::{self, Claim},
+    endpoint::TIMEOUT,
+    grant::{Grant, PAUSE_MIN, RefreshOutcome},
     record::{GrantId, Record},
+    table::Trigger,
+    token::{AccessToken, IssuedTokens, RefreshError},
     vault::LockedGrant,
 };
 
@@ -27,13 +29,6 @@ const TRIES_AT_SHUTDOWN: u32 = 15;
 /// How long to wait before trying again while another proxy has claimed the refresh token.
 const CLAIM_POLL: Duration = Duration::from_millis(250);
 
-/// Whether this proxy may use a refresh token. If not, the variant has the address of the other proxy.
-enum Claim {
-    Granted,
-    InUseBy(String),
-    SpentBy(String),
-}
-
 impl Grant {
     /// Returns an access token to replace the token that expired or that the vendor has `rejected`. Uses a token that another
     /// proxy has stored if possible, and otherwise asks the vendor.
@@ -45,22 +40,22 @@ impl Grant {
         rejected: Option<&str>,
         trigger: Trigger,
     ) -> Result<RefreshOutcome, RefreshError> {
-        let common = &*self.common;
+        let context = &*self.context;
         let endpoint = &self.endpoint;
-        let temporary_error = |problem: String| endpoint.temporary(&problem);
+        let temporary_error = |problem: String| endpoint.temporary_error(&problem);
         let deadline = Instant::now() + claims::CLAIM_DURATION + TIMEOUT;
         let id = GrantId::of(first_refresh_token);
         loop {
             // `None` if the store is down and the refresh can do without it. The lock is held while the vendor is asked.
-            let mut locked = self.lock(&id).await.map_err(temporary_error)?;
-            if common.tenants.has_removed(&self.owner) {
-                return Err(endpoint.permanent("the tenant was removed"));
+            let mut locked = self.lock_unless_store_is_bypassed(&id).await.map_err(temporary_error)?;
+            if context.tenants.has_removed(&self.owner) {
+                return Err(endpoint.lasting_error("the tenant was removed"));
             }
 
             // Another proxy may have refreshed the grant already. Use its token, unless that is due for a refresh too.
             let stored = match &mut locked {
                 Some(locked) => locked.record.take(),
-                None => common.vault.last_seen.get(&id),
+                None => context.vault.last_seen.get(&id),
             };
             let record = Record::of(stored, first_refresh_token, &self.owner);
             if let Some(token) = self.stored_token(&record, rejected)
@@ -72,7 +67,7 @@ impl Grant {
 
             // Stop if refreshes are suspended. Check this after locking, because locking can reveal that the store is a copy,
             // whose refresh tokens may be outdated.
-            if common.suspension_reason(trigger).is_some() {
+            if context.suspension_reason(trigger).is_some() {
                 return Ok(RefreshOutcome::Suspended);
             }
             let Some(locked) = locked else {
@@ -86,17 +81,11 @@ impl Grant {
             let issued = match claim {
                 Claim::Granted => endpoint.request(Some(&record.refresh_token)).await,
                 // A spent token is saved like a rejection by the vendor.
-                Claim::SpentBy(proxy) => endpoint.permanent(&spent_token_message(&proxy)).into(),
+                Claim::SpentBy(proxy) => endpoint.lasting_error(&spent_token_message(&proxy)).into(),
                 // The other proxy is still refreshing, so wait and start over.
                 Claim::InUseBy(proxy) => {
                     drop(locked);
-                    let is_shutting_down = common.refreshes.is_closed();
-                    if Instant::now() >= deadline || is_shutting_down {
-                        return Err(temporary_error(format!(
-                            "the proxy {proxy} is using the same refresh token"
-                        )));
-                    }
-                    sleep(CLAIM_POLL).await;
+                    self.wait_for_other_proxy(&proxy, deadline).await.map_err(temporary_error)?;
                     continue;
                 }
             };
@@ -104,17 +93,23 @@ impl Grant {
         }
     }
 
+    /// Pauses while `proxy` uses the refresh token. Fails at the deadline, and during shutdown.
+    async fn wait_for_other_proxy(&self, proxy: &str, deadline: Instant) -> Result<(), String> {
+        let is_shutting_down = self.context.refreshes.is_closed();
+        if Instant::now() >= deadline || is_shutting_down {
+            return Err(format!("the proxy {proxy} is using the same refresh token"));
+        }
+        sleep(CLAIM_POLL).await;
+        Ok(())
+    }
+
     /// Asks the cluster whether another proxy is using the refresh token, or has replaced it.
     async fn claim_refresh_token(&self, record: &Record) -> Result<Claim, String> {
         if self.endpoint.config.is_reusable {
             return Ok(Claim::Granted);
         }
-        match self.common.claims.claim(record).await {
-            Ok(None) => Ok(Claim::Granted),
-            Ok(Some(conflict)) if conflict.is_spent => Ok(Claim::SpentBy(conflict.other_address)),
-            Ok(Some(conflict)) => Ok(Claim::InUseBy(conflict.other_address)),
-            Err(error) => Err(format!("the cluster must allow each refresh: {error}")),
-        }
+        let claim = self.context.claims.claim(record).await;
+        claim.map_err(|error| format!("the cluster must allow each refresh: {error}"))
     }
 
     /// The record's access token, if it is valid, was requested with this grant's settings, and is not the `rejected` token.
@@ -127,11 +122,11 @@ impl Grant {
     }
 
     /// Locks the grant. `None` if the refresh goes ahead without the store.
-    async fn lock(&self, id: &GrantId) -> Result<Option<LockedGrant<'_>>, String> {
+    async fn lock_unless_store_is_bypassed(&self, id: &GrantId) -> Result<Option<LockedGrant<'_>>, String> {
         if self.bypasses_store() {
             return Ok(None);
         }
-        match self.common.vault.lock(id, LOCK_TIMEOUT).await {
+        match self.context.vault.lock(id, LOCK_TIMEOUT).await {
             Err(_) if self.bypasses_store() => Ok(None),
             locked => locked.map(Some),
         }
@@ -139,7 +134,7 @@ impl Grant {
 
     /// A reusable refresh token need not wait for a store that is down, because a second use does no harm.
     fn bypasses_store(&self) -> bool {
-        self.endpoint.config.is_reusable && self.common.vault.is_down()
+        self.endpoint.config.is_reusable && self.context.vault.is_down()
     }
 
     /// Refreshes while the store is down. A new refresh token is kept in memory and in a file until the store works again.
@@ -149,9 +144,9 @@ impl Grant {
         let issued = self.endpoint.request(Some(&record.refresh_token)).await;
         record.update(&issued, self.endpoint.fingerprint(), began);
         if record.version > version_before {
-            self.common.vault.save_to_fallback_file(&record).await;
+            self.context.vault.save_to_fallback_file(&record).await;
         }
-        self.common.vault.last_seen.update(&record);
+        self.context.vault.last_seen.update(&record);
         issued.access
     }
 
@@ -167,7 +162,7 @@ impl Grant {
         record.update(&issued, self.endpoint.fingerprint(), began);
         let has_new_refresh_token = record.version > version_before;
         let save = self.save_with_retries(locked, &record, has_new_refresh_token);
-        tokio::join!(save, self.common.claims.report(&record));
+        tokio::join!(save, self.context.claims.report(&record));
         issued.access
     }
 
@@ -185,14 +180,14 @@ impl Grant {
             && has_new_refresh_token
         {
             // Show the failure to the calls that wait for this refresh.
-            self.record_failure(self.endpoint.temporary(&problem));
+            self.record_failure(self.endpoint.temporary_error(&problem));
             is_in_fallback_file =
-                is_in_fallback_file || self.common.vault.save_to_fallback_file(record).await;
+                is_in_fallback_file || self.context.vault.save_to_fallback_file(record).await;
             if self.bypasses_store() {
-                self.common.vault.last_seen.update(record);
+                self.context.vault.last_seen.update(record);
                 return;
             }
-            let is_shutting_down = self.common.refreshes.is_closed();
+            let is_shutting_down = self.context.refreshes.is_closed();
             if is_shutting_down {
                 tries_at_shutdown += 1;
             }

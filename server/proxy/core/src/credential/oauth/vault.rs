@@ -17,16 +17,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::{
     directory::{Content, Directory, LockedFile},
-    grant::Trigger,
     last_seen::LastSeen,
     record::{GrantId, Record},
+    table::{GrantTable, LockedRow},
 };
 use crate::credential::Tenants;
 
@@ -35,37 +34,6 @@ const LOCK_POLL: Duration = Duration::from_millis(100);
 
 /// How long the proxy remembers a record that it has saved, in case a failover of the database loses that commit.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
-
-/// The proxy's store, as far as grants need it. Errors are messages for the operator.
-pub trait GrantTable: Send + Sync {
-    /// The store's id.
-    fn id(&self) -> u64;
-
-    /// Whether several proxies can use the store. Only such a store keeps the records.
-    fn is_shared(&self) -> bool;
-
-    /// Whether the last write failed to reach the store.
-    fn is_down(&self) -> bool;
-
-    /// Why refreshes with this trigger are suspended until an operator acts, or `None` if they may run. A store suspends them
-    /// if it may be a copy, whose refresh tokens may have been used already.
-    fn suspension_reason(&self, trigger: Trigger) -> Option<&'static str>;
-
-    /// Reads the serialized records of all grants. If `only` is set, reads just the record of the grant with that id.
-    fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>>;
-
-    /// Locks a grant, and returns its record, which is empty at first. The inner error says who has the lock.
-    fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>>;
-}
-
-/// A locked row with its record, or else a sentence about the lock's holder.
-pub type RowLock = Result<(Box<dyn LockedRow>, Bytes), String>;
-
-/// The exclusive right to use and replace a grant's record in the store. It ends when this is dropped.
-pub trait LockedRow: Send + Sync {
-    /// Replaces the record. An empty one erases the grant.
-    fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), String>>;
-}
 
 /// Gives access to the grants' records, whether they are in files or in the shared store.
 pub struct Vault {
@@ -387,8 +355,10 @@ fn parse_locked_row(bytes: &[u8]) -> Result<Option<Record>, String> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::BoxFuture;
+
     use super::*;
-    use crate::credential::Owner;
+    use crate::credential::{Owner, RowLock, Trigger};
 
     /// A store whose only record is not valid JSON.
     struct DamagedTable;

@@ -72,7 +72,7 @@ pub async fn warm_up(call: &Call) -> Result<Option<ConnectionDemand>, Refusal> {
         // Leave at least half of the time for getting the permit.
         let time_left = call.wait.deadline().saturating_duration_since(now);
         let end = now + (time_left / 2).min(WARM_UP_MAX);
-        Box::pin(call.wait.until(end, pool.warm())).await?;
+        Box::pin(call.wait.until(end, pool.wait_until_warm())).await?;
     }
     Ok(Some(demand))
 }

@@ -213,7 +213,7 @@ fn paused_endpoint<'d>(call: &Call, denial: &'d Denial) -> Option<&'d str> {
 /// Whether calls in flight may refund part of their reserved cost to the exhausted limit, and this call has time to wait for that.
 fn should_wait_for_refund(call: &Call, denial: &Denial, is_first_request: bool) -> bool {
     // The first denial can arrive before this proxy has seen the permits of concurrent calls, so assume that there are some.
-    let may_get_refund = is_first_request || call.instance.refunds.are_due();
+    let may_get_refund = is_first_request || call.instance.refunds.may_arrive();
     let limit_gets_refunds = call.params.corrects_cost_on(&denial.limit);
     may_get_refund && limit_gets_refunds && call.wait.remaining() > REFUND_POLL
 }

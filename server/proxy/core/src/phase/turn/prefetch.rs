@@ -31,7 +31,7 @@ pub async fn take(call: &mut Call) -> Option<Box<Ticket>> {
     };
     let Ok(permit) = taken else {
         // The call requests its own permit instead, and gets any error from that request.
-        call.instance.prefetch_pool.close(&call.params.labels);
+        call.instance.prefetch_pool.stop(&call.params.labels);
         return None;
     };
     Some(Ticket::with_share(call, permit))
@@ -56,7 +56,7 @@ pub fn start(call: &Call, permit: &Permit) {
                 .prefetch(PrefetchBounds::default().hold(HOLD))
                 .ok()
         };
-        call.instance.prefetch_pool.open(&call.params.labels, prefetch);
+        call.instance.prefetch_pool.start_if_frequent(&call.params.labels, prefetch);
     }
 }
 

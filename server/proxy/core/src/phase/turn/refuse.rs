@@ -18,7 +18,7 @@ pub fn after_waiting(call: &Call, denial: Denial) -> Refusal {
 pub fn without_waiting(call: &Call, denial: Denial, earliest: Option<Duration>) -> Refusal {
     // Record the refusal for the health check, unless only one consumer's budget is exhausted.
     if call.wait.has_caller() && !matches!(denial.reason, DenialReason::BudgetExhausted { .. }) {
-        call.instance.upstream.waiters.refused(earliest.unwrap_or(Duration::MAX));
+        call.instance.upstream.waiters.record_refusal(earliest.unwrap_or(Duration::MAX));
     }
     let concerns_some_calls = wait_estimate::concerns_some_calls(&call.params.definition, &denial);
     let refusal = with_scheduled_retry(call, denial, earliest, "that is longer than this call may wait");

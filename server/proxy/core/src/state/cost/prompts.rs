@@ -52,6 +52,13 @@ struct CallKind {
 /// A call's kind, model and forms of input.
 type InputKey = (CallKind, Option<String>, Inputs);
 
+/// The size of an earlier prompt, and the input tokens that the vendor counted for it.
+#[derive(Clone, Copy)]
+struct InputSample {
+    size: u64,
+    tokens: u64,
+}
+
 /// What the proxy knows about a call to an LLM before it is sent.
 #[derive(Clone)]
 pub struct LlmCall {
@@ -70,7 +77,7 @@ struct History {
     /// The output tokens of recent calls, newest first.
     outputs: LruCache<CallKind, VecDeque<u64>>,
     /// The size and the input tokens of recent prompts, newest first.
-    inputs: LruCache<InputKey, VecDeque<(u64, u64)>>,
+    inputs: LruCache<InputKey, VecDeque<InputSample>>,
     /// The total tokens of recent responses, by response id. They count as input of a prompt that continues that conversation.
     responses: LruCache<String, u64>,
     /// When each block (section) of a prompt was last sent, by its hash. Recent blocks are assumed to be in the vendor's cache.
@@ -152,10 +159,10 @@ impl Prompts {
         }
         let samples = history.inputs.get_or_insert_mut(call.input_key(), VecDeque::new);
         let earlier_sample =
-            samples.iter_mut().find(|(sample_size, tokens)| *sample_size == size && Some(*tokens) == earlier);
+            samples.iter_mut().find(|sample| sample.size == size && Some(sample.tokens) == earlier);
         match earlier_sample {
-            Some((_, tokens)) => *tokens = input,
-            None => remember(samples, (size, input)),
+            Some(sample) => sample.tokens = input,
+            None => remember(samples, InputSample { size, tokens: input }),
         }
     }
 
@@ -218,22 +225,20 @@ fn output_to_reserve(samples: &VecDeque<u64>) -> u64 {
 }
 
 /// The input tokens to expect for a prompt of this `size`. `None` if none of the prompts in `samples` has a similar size.
-fn estimate_input(size: u64, samples: &VecDeque<(u64, u64)>) -> Option<u64> {
+fn estimate_input(size: u64, samples: &VecDeque<InputSample>) -> Option<u64> {
     // The distance is the ratio of the larger size to the smaller, in whole quarters. Nearly equal sizes then tie, and the stable
     // sort puts the newest of them first.
     const QUARTERS: u64 = 4;
     let distance =
         |other_size: u64| size.max(other_size).saturating_mul(QUARTERS) / size.min(other_size).max(1);
-    let mut similar: Vec<_> = samples
-        .iter()
-        .filter(|(other_size, _)| distance(*other_size) <= QUARTERS * SIZE_FACTOR_MAX)
-        .collect();
-    similar.sort_by_key(|(other_size, _)| distance(*other_size));
+    let mut similar: Vec<_> =
+        samples.iter().filter(|sample| distance(sample.size) <= QUARTERS * SIZE_FACTOR_MAX).collect();
+    similar.sort_by_key(|sample| distance(sample.size));
 
     // Scale each neighbour's tokens to this prompt's size, and take the median.
     let mut estimates = Vec::new();
-    for &(other_size, tokens) in similar.into_iter().take(NEIGHBOURS) {
-        estimates.push(u128::from(tokens) * u128::from(size) / u128::from(other_size).max(1));
+    for sample in similar.into_iter().take(NEIGHBOURS) {
+        estimates.push(u128::from(sample.tokens) * u128::from(size) / u128::from(sample.size).max(1));
     }
     estimates.sort_unstable();
     estimates.get(estimates.len() / 2).map(|median| u64::try_from(*median).unwrap_or(u64::MAX).max(1))
@@ -247,7 +252,10 @@ mod tests {
     fn the_input_estimate_is_the_median_of_prompts_with_a_similar_size() {
         // Samples are (size, tokens). Large prompts use 1 token per 50 units, apart from one outlier. The small prompt uses 30
         // per unit.
-        let samples = VecDeque::from([(1_000, 20), (1_000, 20), (1_000, 150_000), (10, 300), (1_100, 22)]);
+        let samples = VecDeque::from(
+            [(1_000, 20), (1_000, 20), (1_000, 150_000), (10, 300), (1_100, 22)]
+                .map(|(size, tokens)| InputSample { size, tokens }),
+        );
         assert_eq!(estimate_input(2_000, &samples), Some(40));
         assert_eq!(estimate_input(12, &samples), Some(360));
         assert_eq!(estimate_input(100_000, &samples), None);
@@ -265,9 +273,9 @@ mod tests {
 
     #[test]
     fn the_input_token_estimate_prefers_newer_prompts_of_the_same_size() {
-        // Samples are (size, tokens), newest first.
-        let newer = [(100, 900); 3];
-        let older = [(100, 50); 50];
+        // The newest samples come first.
+        let newer = [InputSample { size: 100, tokens: 900 }; 3];
+        let older = [InputSample { size: 100, tokens: 50 }; 50];
         let samples: VecDeque<_> = newer.into_iter().chain(older).collect();
         assert_eq!(estimate_input(100, &samples), Some(900));
     }

@@ -16,7 +16,7 @@ pub struct Refunds(Arc<Mutex<Calls>>);
 
 #[derive(Default)]
 struct Calls {
-    open: usize,
+    in_flight: usize,
     last_end: Option<Instant>,
 }
 
@@ -25,15 +25,15 @@ pub struct RefundableCall(Refunds);
 
 impl Refunds {
     /// Registers a call that may get a refund.
-    pub fn open(&self) -> RefundableCall {
-        self.0.lock().open += 1;
+    pub fn register(&self) -> RefundableCall {
+        self.0.lock().in_flight += 1;
         RefundableCall(self.clone())
     }
 
     /// Whether a refund may still arrive.
-    pub fn are_due(&self) -> bool {
+    pub fn may_arrive(&self) -> bool {
         let calls = self.0.lock();
-        calls.open > 0 || calls.last_end.is_some_and(|end| end.elapsed() < RELEASED_WITHIN)
+        calls.in_flight > 0 || calls.last_end.is_some_and(|end| end.elapsed() < RELEASED_WITHIN)
     }
 }
 
@@ -41,7 +41,7 @@ impl Drop for RefundableCall {
     fn drop(&mut self) {
         let RefundableCall(refunds) = self;
         let mut calls = refunds.0.lock();
-        calls.open -= 1;
+        calls.in_flight -= 1;
         calls.last_end = Some(Instant::now());
     }
 }

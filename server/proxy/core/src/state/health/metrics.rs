@@ -21,9 +21,41 @@ use prometheus_client::{
 use super::{Failure, Source, recent_calls::RecentCalls};
 use crate::state::waiting::Backlog;
 
-/// The values of the label `status`.
-const STATUSES: [&str; 6] = ["2xx", "3xx", "429", "4xx", "5xx", "hung_up"];
-const HUNG_UP_CLASS: usize = STATUSES.len() - 1;
+/// The label `status` of the counter of calls.
+#[derive(Clone, Copy)]
+enum StatusClass {
+    Success,
+    Redirect,
+    RateLimited,
+    ClientError,
+    ServerError,
+    HungUp,
+}
+
+impl StatusClass {
+    const COUNT: usize = 6;
+
+    fn of(status: StatusCode) -> StatusClass {
+        match status.as_u16() {
+            ..300 => StatusClass::Success,
+            300..400 => StatusClass::Redirect,
+            429 => StatusClass::RateLimited,
+            400..500 => StatusClass::ClientError,
+            500.. => StatusClass::ServerError,
+        }
+    }
+
+    fn label(self) -> &'static str {
+        match self {
+            StatusClass::Success => "2xx",
+            StatusClass::Redirect => "3xx",
+            StatusClass::RateLimited => "429",
+            StatusClass::ClientError => "4xx",
+            StatusClass::ServerError => "5xx",
+            StatusClass::HungUp => "hung_up",
+        }
+    }
+}
 
 /// The number of variants of `Source`.
 const SOURCES: usize = 6;
@@ -56,7 +88,7 @@ pub struct Counts {
     failures: Failures,
     /// Cached handles to the time series of the `calls` counter, by response source (such as vendor or cache) and status class.
     /// Each series is created on first use.
-    series: [[OnceLock<Counter>; STATUSES.len()]; SOURCES],
+    series: [[OnceLock<Counter>; StatusClass::COUNT]; SOURCES],
     rejected_records: Counter,
     pub recent: RecentCalls,
     pub wait_seconds: Histogram,
@@ -169,15 +201,7 @@ impl Metrics {
 
 impl Counts {
     pub fn count(&self, source: Source, status: StatusCode, failure: Option<Failure>) {
-        // The class is an index into `STATUSES`.
-        let class = match status.as_u16() {
-            ..300 => 0,
-            300..400 => 1,
-            429 => 2,
-            400..500 => 3,
-            500.. => 4,
-        };
-        self.add(source, class, failure);
+        self.add(source, StatusClass::of(status), failure);
     }
 
     pub fn count_rejected_records(&self, records: u64) {
@@ -186,14 +210,14 @@ impl Counts {
 
     /// Counts a call whose caller gave up before it had a response.
     pub fn count_hang_up(&self) {
-        self.add(Source::Proxy, HUNG_UP_CLASS, Some(Failure::HungUp));
+        self.add(Source::Proxy, StatusClass::HungUp, Some(Failure::HungUp));
     }
 
-    fn add(&self, source: Source, class: usize, failure: Option<Failure>) {
-        let counter = self.series[source as usize][class].get_or_init(|| {
+    fn add(&self, source: Source, class: StatusClass, failure: Option<Failure>) {
+        let counter = self.series[source as usize][class as usize].get_or_init(|| {
             let resource = [("resource", self.name.to_string())];
             self.calls
-                .get_or_create_owned(&(resource, [("source", source.name()), ("status", STATUSES[class])]))
+                .get_or_create_owned(&(resource, [("source", source.name()), ("status", class.label())]))
         });
         counter.inc();
         // Leave a call that was only stored out of the recent calls. It is counted later, when it is sent to the vendor.

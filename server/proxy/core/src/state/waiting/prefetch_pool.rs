@@ -1,8 +1,8 @@
 //! Prefetches permits for frequent calls whose limits have plenty of room.
 //!
 //! A permit costs a disk write on a quorum of nodes, which takes longer than everything else that the proxy does. So frequent
-//! calls with the same labels (operation, consumer, subject, key, priority and cost) get a *lane*: one permit for many calls,
-//! debited before any of them is sent. The lane closes when the calls slow down, a limit has no room, or the vendor fails. Each
+//! calls with the same labels (operation, consumer, subject, key, priority and cost) share one permit, which is
+//! debited before any of them is sent. Prefetching stops when the calls slow down, a limit has no room, or the vendor fails. Each
 //! call then gets its own permit again, and waits for it in the cluster's queue.
 
 use std::{num::NonZeroUsize, time::Duration};
@@ -18,7 +18,7 @@ use crate::state::labels::Labels;
 const CALLS_MIN: u32 = 50;
 const ROUND: Duration = Duration::from_millis(500);
 
-const LANES_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
+const GROUPS_MAX: NonZeroUsize = NonZeroUsize::new(64).expect("it is not 0");
 
 /// How long calls to an endpoint keep away from prefetched permits after the cluster's pause of that endpoint has ended.
 ///
@@ -32,13 +32,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 pub struct PrefetchPool(Mutex<State>);
 
 struct State {
-    by_labels: LruCache<Labels, Lane>,
+    by_labels: LruCache<Labels, CallGroup>,
     /// For each endpoint that the cluster may be pausing or throttling, the time until which its calls must not use prefetched
     /// permits.
     excluded: LruCache<String, Instant>,
 }
 
-struct Lane {
+/// The calls that have the same labels.
+struct CallGroup {
     /// When the current counting interval of length [`ROUND`] began. `calls` counts the calls since then.
     round_began: Instant,
     calls: u32,
@@ -52,8 +53,8 @@ struct Lane {
 impl Default for PrefetchPool {
     fn default() -> PrefetchPool {
         PrefetchPool(Mutex::new(State {
-            by_labels: LruCache::sparse(LANES_MAX),
-            excluded: LruCache::sparse(LANES_MAX),
+            by_labels: LruCache::sparse(GROUPS_MAX),
+            excluded: LruCache::sparse(GROUPS_MAX),
         }))
     }
 }
@@ -66,29 +67,30 @@ impl PrefetchPool {
         if state.excluded.peek(endpoint).is_some_and(|until| now < *until) {
             return None;
         }
-        let lane = state.by_labels.get_mut(labels)?;
-        if now - lane.round_began > ROUND {
-            let had_round_without_calls = now - lane.round_began > 2 * ROUND;
-            let has_slowed_down = lane.calls < CALLS_MIN || had_round_without_calls;
+        let group = state.by_labels.get_mut(labels)?;
+        if now - group.round_began > ROUND {
+            let had_round_without_calls = now - group.round_began > 2 * ROUND;
+            let has_slowed_down = group.calls < CALLS_MIN || had_round_without_calls;
             if has_slowed_down {
-                lane.prefetch = None;
+                group.prefetch = None;
             }
-            lane.round_began = now;
-            lane.calls = 0;
+            group.round_began = now;
+            group.calls = 0;
         }
-        lane.calls = lane.calls.saturating_add(1);
-        lane.prefetch.clone()
+        group.calls = group.calls.saturating_add(1);
+        group.prefetch.clone()
     }
 
     /// Starts to prefetch permits for calls with these labels, if such calls are frequent. For new labels, it only creates the
-    /// lane in which `count_call` then counts the calls.
-    pub fn open(&self, labels: &Labels, prefetch: impl FnOnce() -> Option<Prefetch>) {
+    /// group in which `count_call` then counts the calls.
+    pub fn start_if_frequent(&self, labels: &Labels, prefetch: impl FnOnce() -> Option<Prefetch>) {
         let mut state = self.0.lock();
         let now = Instant::now();
-        let fresh = || Lane { round_began: now, calls: 1, prefetch: None, reported_permit_id: String::new() };
-        let lane = state.by_labels.get_or_insert_mut(labels.clone(), fresh);
-        if lane.calls >= CALLS_MIN && lane.prefetch.is_none() {
-            lane.prefetch = prefetch();
+        let fresh =
+            || CallGroup { round_began: now, calls: 1, prefetch: None, reported_permit_id: String::new() };
+        let group = state.by_labels.get_or_insert_mut(labels.clone(), fresh);
+        if group.calls >= CALLS_MIN && group.prefetch.is_none() {
+            group.prefetch = prefetch();
         }
     }
 
@@ -96,16 +98,16 @@ impl PrefetchPool {
     /// share a permit, only the first success and all failures are reported to the cluster.
     pub fn claim_report(&self, labels: &Labels, permit_id: &str) -> bool {
         let mut state = self.0.lock();
-        let Some(lane) = state.by_labels.peek_mut(labels) else { return false };
-        if lane.reported_permit_id == permit_id {
+        let Some(group) = state.by_labels.peek_mut(labels) else { return false };
+        if group.reported_permit_id == permit_id {
             return false;
         }
-        permit_id.clone_into(&mut lane.reported_permit_id);
+        permit_id.clone_into(&mut group.reported_permit_id);
         true
     }
 
     /// Stops prefetching permits for calls with these labels. Unused permits are returned to the cluster.
-    pub fn close(&self, labels: &Labels) {
+    pub fn stop(&self, labels: &Labels) {
         self.0.lock().by_labels.pop(labels);
     }
 

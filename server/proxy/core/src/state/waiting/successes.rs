@@ -34,8 +34,8 @@ impl CallGroup {
 }
 
 impl Successes {
-    /// Records the success of a call that was sent at `sent_at`. Does nothing unless `any_since` has started to watch the
-    /// endpoint.
+    /// Records the success of a call that was sent at `sent_at`. Does nothing unless `watch_and_check_since` has started to watch
+    /// the endpoint.
     pub fn record(&self, endpoint: &str, subject: &str, sent_at: Instant) {
         let mut watched = self.0.lock();
         // Usually nothing is watched. Checking that first saves allocating the key.
@@ -51,7 +51,7 @@ impl Successes {
     ///
     /// As a side effect, this starts to watch the endpoint and subject. Earlier successes were not recorded, so the first answer
     /// is false.
-    pub fn any_since(&self, endpoint: &str, subject: &str, refused_at: Instant) -> bool {
+    pub fn watch_and_check_since(&self, endpoint: &str, subject: &str, refused_at: Instant) -> bool {
         let last = *self.0.lock().get_or_insert(CallGroup::new(endpoint, subject), || None);
         last.is_some_and(|sent_at| sent_at > refused_at)
     }
@@ -69,12 +69,12 @@ mod tests {
         let refused_at = Instant::now();
         let later = refused_at + Duration::from_secs(1);
         // The first question starts the watch.
-        assert!(!successes.any_since("GET /mail", "ann", refused_at));
+        assert!(!successes.watch_and_check_since("GET /mail", "ann", refused_at));
         successes.record("GET /mail", "ann", refused_at);
         successes.record("GET /mail", "bob", later);
         successes.record("GET /files", "ann", later);
-        assert!(!successes.any_since("GET /mail", "ann", refused_at));
+        assert!(!successes.watch_and_check_since("GET /mail", "ann", refused_at));
         successes.record("GET /mail", "ann", later);
-        assert!(successes.any_since("GET /mail", "ann", refused_at));
+        assert!(successes.watch_and_check_since("GET /mail", "ann", refused_at));
     }
 }

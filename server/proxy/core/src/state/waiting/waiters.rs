@@ -71,7 +71,7 @@ pub struct Backlog {
 
 impl Waiters {
     /// Counts a call as waiting since `arrived`, until the returned guard is dropped.
-    pub fn count(&self, arrived: Instant) -> WaitingGuard<'_> {
+    pub fn begin_wait(&self, arrived: Instant) -> WaitingGuard<'_> {
         let mut state = self.0.lock();
         state.last_sequence_number += 1;
         let arrival = (arrived, state.last_sequence_number);
@@ -96,7 +96,7 @@ impl Waiters {
     }
 
     /// Records for the health check that a call was rejected, and would have had to wait for `permit_in` to get a permit.
-    pub fn refused(&self, permit_in: Duration) {
+    pub fn record_refusal(&self, permit_in: Duration) {
         self.0.lock().last_refusal = Some(RefusedCall { at: Instant::now(), permit_in });
     }
 

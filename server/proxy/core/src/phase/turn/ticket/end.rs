@@ -111,7 +111,7 @@ impl Ticket {
         // Stop prefetching permits, unless the failure is an ordinary client error that concerns only this call.
         let may_be_rate_limit = cluster_advice.as_ref().is_none_or(|cluster_advice| cluster_advice.limited);
         if observation.outcome() != Outcome::ClientError || may_be_rate_limit {
-            self.instance.prefetch_pool.close(&self.labels);
+            self.instance.prefetch_pool.stop(&self.labels);
         }
         cluster_advice
     }

@@ -123,7 +123,7 @@ impl Ticket {
             earlier_groups: Vec::new(),
             real_cost: None,
             knows_its_key: call.knows_its_key(),
-            _refundable: call.params.is_cost_stated().then(|| call.instance.refunds.open()),
+            _refundable: call.params.is_cost_stated().then(|| call.instance.refunds.register()),
         })
     }
 

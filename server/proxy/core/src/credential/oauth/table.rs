@@ -1,0 +1,44 @@
+//! The interface to the database that stores OAuth grants (authorizations). A crate above the proxy implements it.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+/// The cause of a refresh.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Trigger {
+    /// A call needs the access token, or a tenant is being connected.
+    Request,
+    /// The proxy keeps the grant fresh by itself.
+    Upkeep,
+}
+
+/// The proxy's store, as far as grants need it. Errors are messages for the operator.
+pub trait GrantTable: Send + Sync {
+    /// The store's id.
+    fn id(&self) -> u64;
+
+    /// Whether several proxies can use the store. Only such a store keeps the records.
+    fn is_shared(&self) -> bool;
+
+    /// Whether the last write failed to reach the store.
+    fn is_down(&self) -> bool;
+
+    /// Why refreshes with this trigger are suspended until an operator acts, or `None` if they may run. A store suspends them
+    /// if it may be a copy, whose refresh tokens may have been used already.
+    fn suspension_reason(&self, trigger: Trigger) -> Option<&'static str>;
+
+    /// Reads the serialized records of all grants. If `only` is set, reads just the record of the grant with that id.
+    fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>>;
+
+    /// Locks a grant, and returns its record, which is empty at first. The inner error says who has the lock.
+    fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>>;
+}
+
+/// A locked row with its record, or else a sentence about the lock's holder.
+pub type RowLock = Result<(Box<dyn LockedRow>, Bytes), String>;
+
+/// The exclusive right to use and replace a grant's record in the store. It ends when this is dropped.
+pub trait LockedRow: Send + Sync {
+    /// Replaces the record. An empty one erases the grant.
+    fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), String>>;
+}
