@@ -41,6 +41,14 @@ impl<C> CommandQueue<C> {
         self.push(QueuedCommand { command, call: None });
     }
 
+    /// Returns the leader's own commands from a dropped log entry to the front of the queue. At the back, they could undo newer
+    /// commands: a `MarkSilent` that followed its permit's `MarkAlive` would free the slots of a live worker.
+    pub fn put_back_own(&mut self, commands: Vec<Command>) {
+        for command in commands.into_iter().rev() {
+            self.queued.push_front(QueuedCommand { command, call: None });
+        }
+    }
+
     /// Inserts restrictions ahead of the requests that they may restrict. They go behind any older restrictions at the front of
     /// the queue, so that they are applied last and replace the older restrictions.
     pub fn insert_restrictions(&mut self, restrictions: impl Iterator<Item = Command>) {

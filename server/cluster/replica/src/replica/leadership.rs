@@ -63,7 +63,7 @@ pub(super) struct Leadership<C> {
 }
 
 impl<C> Leadership<C> {
-    fn new(term: u64) -> Leadership<C> {
+    pub fn new(term: u64) -> Leadership<C> {
         Leadership {
             term,
             is_established: false,

@@ -132,8 +132,7 @@ impl<C> Replica<C> {
     }
 
     /// Handles a log entry that Raft did not accept. Its permit requests return to the waiting queue if they have wait time left.
-    /// Commands that give back undelivered permits or protect a worker's slots are queued again, because no client would
-    /// resend them. All other calls are rejected.
+    /// All other calls are rejected. The leader's own commands are queued again, because no client would resend them.
     fn handle_dropped_proposal(
         &mut self,
         entry: Entry,
@@ -149,13 +148,10 @@ impl<C> Replica<C> {
             }
         }
         let mut refused: Vec<C> = registration_callers.into_iter().flatten().collect();
+        let mut own_commands = Vec::new();
         for (command, call) in entry.commands.into_iter().zip(calls) {
             match (command, call) {
-                (command @ (Command::GiveBack(_) | Command::MarkAlive(_)), None) => {
-                    if let Some(leadership) = &mut self.leadership {
-                        leadership.command_queue.push_own(command);
-                    }
-                }
+                (command, None) => own_commands.push(command),
                 (Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. }, Some(call))
                     if call.has_wait_left(queue_time.monotonic) =>
                 {
@@ -167,9 +163,10 @@ impl<C> Replica<C> {
                     }
                     refused.push(call.caller);
                 }
-                // The leader's other commands have no caller to reject, and are discarded.
-                (_, None) => {}
             }
+        }
+        if let Some(leadership) = &mut self.leadership {
+            leadership.command_queue.put_back_own(own_commands);
         }
         for caller in refused {
             self.reply(caller, Err(ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER }));
@@ -202,5 +199,53 @@ impl<C> Replica<C> {
         {
             leadership.needs_entry = true;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tollgate_limiter::{CallScope, ClusterTime, Epoch, PermitId, ResourceName, Restrict, Restriction};
+
+    use super::*;
+    use crate::{replica::ReplicaConfig, storage::Recovered};
+
+    /// A replica that acts as the leader. Raft drops all its proposals, because it was never elected.
+    fn unelected_leader() -> Replica<()> {
+        let config = ReplicaConfig {
+            id: 1,
+            incarnation: 1,
+            snapshot_log_bytes: 1 << 20,
+            log_version: LogVersion::LATEST,
+            message_bytes: 1 << 10,
+            seed: Some(1),
+        };
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let mut replica = Replica::new(config, Recovered::default(), &logger).unwrap();
+        replica.leadership = Some(Leadership::new(1));
+        replica
+    }
+
+    #[test]
+    fn dropped_commands_of_the_leader_are_queued_again_in_order() {
+        let restrict = Command::from(Restrict {
+            resource: ResourceName::new("crm").unwrap(),
+            epoch: Epoch::default(),
+            calls: CallScope::default(),
+            restriction: Restriction::OwnWaits,
+            until: ClusterTime(1),
+        });
+        let mark_silent = Command::MarkSilent(PermitId(1));
+        let mark_alive = Command::MarkAlive(PermitId(1));
+
+        // The first two commands are in the entry, and the third is still queued.
+        let mut draft = DraftEntry::with_capacity(2);
+        draft.push(restrict.clone(), None);
+        draft.push(mark_silent.clone(), None);
+        let mut replica = unelected_leader();
+        replica.leadership.as_mut().unwrap().command_queue.push_own(mark_alive.clone());
+
+        replica.propose_entry(draft, QueueTime::default(), WallTime::default());
+        let queue = &replica.leadership.as_ref().unwrap().command_queue;
+        assert_eq!(Vec::from_iter(queue.commands().cloned()), [restrict, mark_silent, mark_alive]);
     }
 }
