@@ -125,6 +125,23 @@ impl Proxies {
         }
     }
 
+    /// Stores a proxy's report, and returns the reply, which delivers the requests that are queued for that proxy.
+    fn exchange_report_for_requests(
+        &mut self,
+        id: ProxyId,
+        report: ProxyReport,
+        now: Nanos,
+    ) -> Result<Reply, ReplicaError> {
+        let requests = self.requests.remove(&id).unwrap_or_default();
+        let stored = self.store_report(id, report, now);
+        if requests.is_empty() {
+            return stored.map(|()| Reply::ProxyListed);
+        }
+        // Deliver the requests even if the report did not fit, because requests are kept only for proxies with a stored report.
+        // If there is still no room, the proxy's next report gets the error.
+        Ok(Reply::ProxyListedWith(requests))
+    }
+
     /// Stores a proxy's report in place of its previous report. Fails if there are too many proxies or upstreams.
     fn store_report(&mut self, id: ProxyId, report: ProxyReport, now: Nanos) -> Result<(), ReplicaError> {
         self.reports.remove(&id);
@@ -313,10 +330,8 @@ impl<C> Replica<C> {
             leadership.proxies.update_record(&id, &report, self.machine.proxies(), now);
         }
         leadership.needs_entry |= !self.disk_is_low && !leadership.proxies.unwritten_changes.is_empty();
-        let requests = leadership.proxies.requests.remove(&id).unwrap_or_default();
-        let stored = leadership.proxies.store_report(id, report, now);
-        let reply = if requests.is_empty() { Reply::ProxyListed } else { Reply::ProxyListedWith(requests) };
-        self.reply(caller, stored.map(|()| reply));
+        let reply = leadership.proxies.exchange_report_for_requests(id, report, now);
+        self.reply(caller, reply);
     }
 
     /// Periodically updates the records of silent proxies, and requests a log entry if any record has changed.

@@ -22,6 +22,19 @@ fn upstreams_of_a_proxy_that_stops_reporting_no_longer_count_towards_the_upstrea
     assert!(proxies.running(SILENT_AFTER).eq([&second_report]));
 }
 
+#[test]
+fn requests_are_delivered_even_if_the_report_does_not_fit() {
+    let (id, oversized) = report("one", UPSTREAMS_MAX + 1);
+    let request = ProxyRequest { resource: ResourceName::new("a").unwrap(), id: String::new(), import: None };
+    let mut proxies = Proxies::default();
+    proxies.requests.insert(id.clone(), vec![request.clone()]);
+
+    let first = proxies.exchange_report_for_requests(id.clone(), oversized.clone(), Nanos::ZERO);
+    assert_eq!(first, Ok(Reply::ProxyListedWith(vec![request])));
+    let second = proxies.exchange_report_for_requests(id, oversized, Nanos::ZERO);
+    assert_eq!(second, Err(ReplicaError::Overloaded { retry_after: SILENT_AFTER }));
+}
+
 /// Applies the pending records to `watched`, as the log would.
 fn commit(proxies: &mut Proxies, watched: &mut WatchedProxies) {
     for record in proxies.take_records() {
