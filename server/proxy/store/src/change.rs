@@ -42,6 +42,8 @@ pub struct Change<'a> {
     pub attempts: Option<i64>,
     /// Whether this transaction has changed the store's key.
     pub has_rotated: bool,
+    /// Whether this transaction has ended the hold on OAuth refreshes. The writer lets refreshes continue only after the commit.
+    pub has_resumed_refreshes: bool,
     /// The id of the last tenant that was checked for an old key. The writer keeps it only if this transaction commits.
     pub last_resealed_tenant: i64,
     /// The changes to each line's counts that are not written yet.
@@ -58,6 +60,7 @@ impl<'a> Change<'a> {
             now,
             attempts: None,
             has_rotated: false,
+            has_resumed_refreshes: false,
             last_resealed_tenant: shared.last_resealed_tenant.load(Relaxed),
             deltas: BTreeMap::new(),
             chains_to_unblock: BTreeSet::new(),

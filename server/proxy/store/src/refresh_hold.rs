@@ -93,6 +93,6 @@ pub(crate) fn apply(shared: &Shared, hold: RefreshHold) {
 fn resume(change: &mut Change<'_>) -> Result<bool> {
     let resume = "UPDATE tollgate_store SET refresh_hold = 0, earlier_refresh_hold = 0 WHERE refresh_hold > 0 RETURNING id";
     let was_held = !change.database.query(resume, values![])?.is_empty();
-    apply(change.shared, RefreshHold::None);
+    change.has_resumed_refreshes = true;
     Ok(was_held)
 }

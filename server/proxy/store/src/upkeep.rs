@@ -120,8 +120,10 @@ fn heartbeat(change: &mut Change<'_>) -> Result<()> {
     // Forget the dead proxies, so that `recover` takes over their work.
     change.database.execute("DELETE FROM tollgate_proxies WHERE seen_at < $1", values![now - DEAD_AFTER])?;
 
-    // Learn whether OAuth refreshes are suspended, and advance any rotation of the encryption key.
-    refresh_hold::load(change.database, shared)?;
+    // Learn whether OAuth refreshes are suspended. Skip that if this transaction has resumed them, because it may still fail.
+    if !change.has_resumed_refreshes {
+        refresh_hold::load(change.database, shared)?;
+    }
     keyring::advance_rotation(change)?;
     recover(change)
 }

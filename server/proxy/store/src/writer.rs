@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tracing::{error, info};
 
 use crate::{
-    Error, Result, Shared,
+    Error, RefreshHold, Result, Shared,
     accept::{self, Acceptance, SealedCall, WhenFull},
     change::Change,
     grants, refresh_hold,
@@ -311,6 +311,7 @@ impl Session {
         }
         let attempts = change.attempts;
         let last_resealed_tenant = change.last_resealed_tenant;
+        let has_resumed_refreshes = change.has_resumed_refreshes;
         // Make the commit fail if the database has lost this proxy's previous commit. A new server was checked above, so 0 skips
         // that.
         let required_commit = if is_new_server { 0 } else { self.last_commit.number };
@@ -320,6 +321,9 @@ impl Session {
         // Remember the transaction only after its commit.
         shared.id.store(store_id, Relaxed);
         shared.last_resealed_tenant.store(last_resealed_tenant, Relaxed);
+        if has_resumed_refreshes {
+            refresh_hold::apply(shared, RefreshHold::None);
+        }
         self.last_commit = LastCommit { number: self.transaction_number, identity };
         // With SQLite, also keep the count of attempts outside the database, to notice if an older copy replaces it.
         if let Some((file, attempts)) = database.as_sqlite().zip(attempts) {

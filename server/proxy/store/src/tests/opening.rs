@@ -15,6 +15,7 @@ on_both_databases!(
     the_database_supplies_the_time_in_unix_milliseconds,
     a_restored_copy_sends_nothing_until_it_is_resumed,
     a_store_that_starts_paused_does_not_pause_again_when_it_reconnects,
+    refreshes_stay_held_until_the_resume_commits,
 );
 
 async fn each_migration_runs_once_and_a_newer_schema_is_refused(database: &TestDatabase) {
@@ -168,4 +169,17 @@ pub fn simulate_restore(database: &TestDatabase) {
             CREATE TABLE tollgate_identity AS SELECT * FROM original; DROP TABLE original";
         database.with_connection(|connection| connection.define(recreate)).unwrap();
     }
+}
+
+async fn refreshes_stay_held_until_the_resume_commits(database: &TestDatabase) {
+    let store = database.open_with(Settings { starts_paused: true, ..database.settings() }).await.unwrap();
+    assert_eq!(store.refresh_hold(), RefreshHold::All);
+
+    // A heartbeat in the same transaction must not pick up the uncommitted change either.
+    let (resumed, _) = with_failed_commit(&store, join(store.resume_refreshes(), store.heartbeat())).await;
+    assert!(resumed.is_err());
+    assert_eq!(store.refresh_hold(), RefreshHold::All);
+
+    assert_eq!(store.resume_refreshes().await, Ok(true));
+    assert_eq!(store.refresh_hold(), RefreshHold::None);
 }
