@@ -18,10 +18,18 @@ use crate::{
 /// The fields of a line, in their order.
 pub struct Object(pub Vec<(String, Cell)>);
 
-/// The objects with the numbers of their lines.
+/// The objects with the numbers of their lines. Ends after the first error, because a read error could repeat forever.
 pub fn objects(text: &Text) -> impl Iterator<Item = Result<(u64, Object)>> {
     let mut lines = Lines { reader: BufReader::new(text.reader()), line: Vec::new(), number: 0 };
-    std::iter::from_fn(move || lines.next_object().transpose())
+    let mut has_failed = false;
+    std::iter::from_fn(move || {
+        if has_failed {
+            return None;
+        }
+        let object = lines.next_object();
+        has_failed = object.is_err();
+        object.transpose()
+    })
 }
 
 struct Lines<'t> {

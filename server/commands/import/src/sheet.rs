@@ -349,6 +349,17 @@ mod tests {
     }
 
     #[test]
+    fn the_rows_end_after_a_read_error() {
+        for file in ["a,b\n1,2\n", "{\"a\":1}\n"] {
+            let mut sheet = Sheet::read(file.as_bytes(), &ParseHints::default()).unwrap();
+            sheet.text.make_unreadable();
+            let mut rows = sheet.rows().unwrap();
+            assert!(rows.next().unwrap().is_err(), "{file}");
+            assert!(rows.next().is_none(), "{file}");
+        }
+    }
+
+    #[test]
     fn a_trailing_empty_cell_is_an_error_unless_all_rows_have_the_same_padding() {
         // All rows are padded, the header is padded too, or only an empty row is.
         for file in ["a,b\n1,2,\n3,,\n", "a,b,\n1,2,\n3,,\n", "a,b\n1,2\n,,,\n3,\n"] {
