@@ -101,8 +101,8 @@ pub enum Call {
     /// after it has verified that the node's data directory is reachable at the given peer address.
     #[n(16)]
     Admit(#[n(0)] Member),
-    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`] for a few seconds. Nothing is written to
-    /// the log.
+    /// Report a proxy's statistics to the leader, which shows them in its [`Activity`] for a few seconds. The log records only
+    /// which proxies should be running, and the backlogs and problems that they may leave behind.
     #[n(12)]
     ReportProxy(#[n(0)] Box<ProxyReport>),
     /// Ask a resource's proxies to resend failed deferred calls, or to change an import. The leader keeps the request in memory,

@@ -76,7 +76,7 @@ enum Command {
     },
 }
 
-/// Selects whole lines of calls.
+/// Selects whole backlogs of calls.
 #[derive(Debug, clap::Args)]
 struct BacklogFilter {
     /// Only calls to this resource, or to the instances of this template.
