@@ -12,7 +12,7 @@ mod web_pages;
 
 use std::{
     collections::BTreeMap,
-    net::{Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     sync::Arc,
     time::Duration,
 };
@@ -113,6 +113,12 @@ pub struct ProxyServer {
     _threads: ThreadPool,
 }
 
+/// The routes and the certificate of the port for metrics and health checks, before that port is served.
+struct MonitoringService {
+    routes: axum::Router,
+    tls: Option<Arc<LiveTls>>,
+}
+
 impl Setup {
     fn listen(&self) -> SocketAddr {
         self.flags.listen.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into())
@@ -129,11 +135,32 @@ impl Setup {
 impl ProxyServer {
     /// Binds the ports, loads the configuration and starts serving. The error is a message for the operator.
     pub async fn start(setup: Setup, client: Client) -> Result<ProxyServer, String> {
-        let flags = &setup.flags;
         let config_text = setup.read_file()?;
         let (main_listener, address) = bind("--listen", setup.listen())?;
         let (monitoring_listener, http_address) = bind("--listen-http", setup.listen_http(address))?;
+        let (mut server, monitoring) = ProxyServer::build(setup, client, address, http_address).await?;
 
+        // Read the upstreams and tenants before the first call is accepted.
+        server.load(config_text).await?;
+        if let Some(deferred) = &server.deferred {
+            deferred.load_and_verify_tenants(&server.proxy.context).await;
+        }
+
+        server.callers.serve(ListenPort::Shared, main_listener);
+        server.serve_monitoring(monitoring, monitoring_listener);
+        server.spawn_background_tasks();
+        server.warn_if_open_to_anyone();
+        Ok(server)
+    }
+
+    /// Opens the store, loads the certificates and starts the threads. The server has no upstreams and serves no port yet.
+    async fn build(
+        setup: Setup,
+        client: Client,
+        address: SocketAddr,
+        http_address: SocketAddr,
+    ) -> Result<(ProxyServer, MonitoringService), String> {
+        let flags = &setup.flags;
         let mut registry = Registry::default();
         let name = format!("{}:{}", host_name(address), address.port());
         let settings = flags.settings(&name, address.port(), setup.tls.tls.is_some())?;
@@ -152,24 +179,22 @@ impl ProxyServer {
 
         let pool = ThreadPool::with_round(threads::default_count(), TASKS_PER_ROUND)
             .map_err(|error| error.to_string())?;
-        let threads = pool.threads().clone();
         let draining = CancellationToken::new();
-        let monitoring =
-            services::monitoring(proxy.clone(), registry, flags.require_tokens, draining.clone());
-        let mut server = ProxyServer {
+        let routes = services::monitoring(proxy.clone(), registry, flags.require_tokens, draining.clone());
+        let server = ProxyServer {
             callers: CallerPorts {
                 calls: Arc::new(Calls::new(proxy.clone(), flags, traces)),
                 tls,
-                threads: threads.clone(),
-                refused: refused.clone(),
+                threads: pool.threads().clone(),
+                refused,
                 close_within: WAITS_END_AFTER + flags.vendor_timeout.0,
                 open: BTreeMap::new(),
                 closing: TaskTracker::new(),
             },
             monitoring_port: None,
             config_text: String::new(),
-            proxy: proxy.clone(),
-            deferred: deferred.clone(),
+            proxy,
+            deferred,
             address,
             http_address,
             setup,
@@ -179,25 +204,27 @@ impl ProxyServer {
             tasks,
             _threads: pool,
         };
-
-        // Read the upstreams and tenants before the first call is accepted.
-        server.load(config_text).await?;
-        if let Some(deferred) = &deferred {
-            deferred.load_and_verify_tenants(&proxy.context).await;
-        }
-        server.callers.serve(ListenPort::Shared, main_listener);
-        let monitoring = Routes::from(monitoring);
-        server.monitoring_port =
-            Some(Port::serve(WATCHERS, monitoring_listener, tls_http, monitoring, &threads, refused));
-        server.spawn_background_tasks(proxy, deferred);
-        if !address.ip().is_loopback() && !server.setup.flags.require_tokens {
-            warn!("anyone who reaches {address} can use up your limits; see --require-tokens");
-        }
-        Ok(server)
+        Ok((server, MonitoringService { routes, tls: tls_http }))
     }
 
-    fn spawn_background_tasks(&mut self, proxy: Arc<Proxy>, deferred: Option<Arc<Deferred>>) {
-        if let Some(deferred) = deferred {
+    /// Serves metrics and health checks, on the same threads as the calls.
+    fn serve_monitoring(&mut self, service: MonitoringService, listener: TcpListener) {
+        let routes = Routes::from(service.routes);
+        let refused = self.callers.refused.clone();
+        let port = Port::serve(WATCHERS, listener, service.tls, routes, &self.callers.threads, refused);
+        self.monitoring_port = Some(port);
+    }
+
+    fn warn_if_open_to_anyone(&self) {
+        let address = self.address;
+        if !address.ip().is_loopback() && !self.requires_tokens() {
+            warn!("anyone who reaches {address} can use up your limits; see --require-tokens");
+        }
+    }
+
+    fn spawn_background_tasks(&mut self) {
+        let proxy = self.proxy.clone();
+        if let Some(deferred) = self.deferred.clone() {
             self.tasks
                 .push(AbortOnDropHandle::new(tokio::spawn(deferred.run_background_work(proxy.clone()))));
         }
