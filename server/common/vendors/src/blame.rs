@@ -2,11 +2,7 @@
 
 use std::fmt;
 
-use jiff::Timestamp;
-
-use crate::{
-    Pointer, Profile, Report, VendorResponse, json, preset::BODY_BYTES_MAX, soap, verdict::error_texts,
-};
+use crate::{Pointer, Profile, VendorResponse, json, soap, verdict::error_texts};
 
 /// The cause of an error response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +17,7 @@ pub enum Blame {
     Credit,
     /// The vendor has failed, although the response looks like one of the above.
     Vendor,
-    /// A limit was exceeded. Only error rules use this cause. A [`Report`] sets `limited` instead.
+    /// A limit was exceeded. Only error rules use this cause. A [`Report`](crate::Report) sets `limited` instead.
     Limit,
 }
 
@@ -97,28 +93,6 @@ impl ErrorRules {
 }
 
 impl Profile {
-    /// Like [`read`](Profile::read), but also reads the figures in the body. Errors that the profile does not explain are blamed
-    /// by the rules of HTTP and SOAP. `rule` is a pattern that is already known to match; it replaces the profile's own.
-    pub fn read_with_body(
-        &self,
-        response: &VendorResponse<'_>,
-        body: &[u8],
-        rule: Option<&ErrorPattern>,
-        received_at: Timestamp,
-    ) -> Report {
-        let should_parse_body = !self.fields.is_empty() && body.len() <= BODY_BYTES_MAX;
-        let fields = if should_parse_body { json::parse(body) } else { None };
-        let mut report = self.read_with_fields(response, fields.as_ref(), rule, received_at);
-        if !report.limited {
-            report.blame = report.blame.or_else(|| blame_by_protocol(response.status, body));
-        }
-        if report.blame == Some(Blame::Call) {
-            // Waiting cannot help a call that is wrong in itself.
-            report.retry_after = None;
-        }
-        report
-    }
-
     /// The first rule for errors that matches.
     pub(crate) fn error_rule(&self, response: &VendorResponse<'_>) -> Option<&ErrorPattern> {
         self.errors.iter().find(|pattern| pattern.matches(response))
@@ -141,7 +115,7 @@ impl ErrorPattern {
 }
 
 /// The cause by the rules of HTTP and SOAP, for a response that the preset does not explain.
-fn blame_by_protocol(status: u16, body: &[u8]) -> Option<Blame> {
+pub(crate) fn blame_by_protocol(status: u16, body: &[u8]) -> Option<Blame> {
     match status {
         401 | 402 => Some(Blame::Key),
         // SOAP uses 500 also for the caller's mistakes.

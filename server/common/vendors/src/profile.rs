@@ -204,7 +204,7 @@ impl RefusalPattern {
     }
 
     /// Whether the response matches this pattern.
-    pub(crate) fn is_in(&self, response: &VendorResponse<'_>) -> bool {
+    pub(crate) fn matches(&self, response: &VendorResponse<'_>) -> bool {
         if self.status != response.status {
             return false;
         }

@@ -12,7 +12,11 @@ use serde_json::Value;
 
 use crate::{
     Blame, ErrorPattern, FigureMeaning, HeaderRule, Profile, RefusalPattern, Report, TimeFormat,
-    VendorResponse, standard,
+    VendorResponse,
+    blame::blame_by_protocol,
+    json,
+    preset::BODY_BYTES_MAX,
+    standard,
     time::{answered_at, time_left},
 };
 
@@ -29,12 +33,33 @@ impl Profile {
     pub fn read(&self, response: &VendorResponse<'_>, received_at: Timestamp) -> Report {
         let no_body = None;
         let no_rule = None;
-        self.read_with_fields(response, no_body, no_rule, received_at)
+        self.build_report(response, no_body, no_rule, received_at)
     }
 
-    /// Like [`read`](Profile::read), but also reads the figures in the response's JSON `body`. `rule` is an error rule that
-    /// is already known to match, and takes precedence over the profile's own.
-    pub(crate) fn read_with_fields(
+    /// Like [`read`](Profile::read), but also reads the figures in the body. Errors that the profile does not explain are blamed
+    /// by the rules of HTTP and SOAP. `rule` is a pattern that is already known to match; it replaces the profile's own.
+    pub fn read_with_body(
+        &self,
+        response: &VendorResponse<'_>,
+        body: &[u8],
+        rule: Option<&ErrorPattern>,
+        received_at: Timestamp,
+    ) -> Report {
+        let should_parse_body = !self.fields.is_empty() && body.len() <= BODY_BYTES_MAX;
+        let fields = if should_parse_body { json::parse(body) } else { None };
+        let mut report = self.build_report(response, fields.as_ref(), rule, received_at);
+        if !report.limited {
+            report.blame = report.blame.or_else(|| blame_by_protocol(response.status, body));
+        }
+        if report.blame == Some(Blame::Call) {
+            // Waiting cannot help a call that is wrong in itself.
+            report.retry_after = None;
+        }
+        report
+    }
+
+    /// Performs the three steps. `rule` is already known to match, and takes precedence over the profile's own error rules.
+    fn build_report(
         &self,
         response: &VendorResponse<'_>,
         body: Option<&Value>,
@@ -53,7 +78,7 @@ impl Profile {
         let blame = rule.map(|rule| rule.blame).filter(|blame| *blame != Blame::Limit);
         let mut patterns = Vec::new();
         if !is_success && blame.is_none() {
-            patterns.extend(self.refusal_patterns.iter().filter(|pattern| pattern.is_in(response)));
+            patterns.extend(self.refusal_patterns.iter().filter(|pattern| pattern.matches(response)));
         }
         let mut report = Report {
             limited: !patterns.is_empty() || rule.is_some_and(|rule| rule.blame == Blame::Limit),

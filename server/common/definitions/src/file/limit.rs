@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use prost_reflect::{DynamicMessage, FieldDescriptor, ReflectMessage, Value};
 use tollgate_proto::v1::{self, Anchor};
 
-pub use super::table::span;
 use super::table::{read_fields, read_single};
 use crate::{
     nearest::{did_you_mean, is_spelt_alike},
@@ -16,7 +15,7 @@ use crate::{
 
 /// Applies each section (a `[[resource.limit]]` table) to the base limit of the same name, and appends the limits of the
 /// other sections.
-pub fn limits<'i>(
+pub fn read_limits<'i>(
     reader: &mut Reader<'i>,
     sections: Vec<Section<'_, 'i>>,
     base: Vec<v1::Limit>,
@@ -26,7 +25,7 @@ pub fn limits<'i>(
     let mut base_index_by_name: BTreeMap<_, _> =
         names.iter().enumerate().map(|(index, name)| (name.clone(), index)).collect();
     for mut section in sections {
-        let name = required(reader, &mut section, "name");
+        let name = reader.required_text(&mut section, "name");
         if let Some(problem) = misspelling_error(&name, &names, section.has("kind")) {
             reader.reject(&section, "name", problem);
             continue;
@@ -119,7 +118,7 @@ fn read_anchor<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, windo
 }
 
 fn has_monthly_period(section: &Section<'_, '_>) -> bool {
-    let Some(period) = section.stated("period") else { return false };
+    let Some(period) = section.peek_text("period") else { return false };
     matches!(period.replace(' ', "").as_str(), "1month" | "month")
 }
 
@@ -136,20 +135,4 @@ fn replace_anchor(window: &mut DynamicMessage, field: &FieldDescriptor, anchor: 
 
 fn is_one_of(value: &Value, anchors: &[Anchor]) -> bool {
     anchors.iter().any(|anchor| value.as_enum_number() == Some((*anchor).into()))
-}
-
-/// Reads a required string. If it is missing or invalid, records a fault and returns an empty string.
-pub fn required<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> String {
-    if !section.has(key) {
-        reader.reject(section, key, "is required");
-    }
-    reader.text(section, key).unwrap_or_default()
-}
-
-/// Reads a required number. If it is missing or invalid, records a fault and returns 0.
-pub fn required_integer<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> u64 {
-    if !section.has(key) {
-        reader.reject(section, key, "is required");
-    }
-    reader.integer(section, key).unwrap_or_default()
 }

@@ -31,18 +31,19 @@
 //! ```
 
 mod field_names;
-pub mod limit;
+mod limit;
+mod preset;
 mod read;
 mod resource;
 mod spread;
 mod table;
-mod template;
 mod write;
 
 use std::fmt;
 
+pub use limit::read_limits;
+pub use preset::{Parameter, PresetCatalog, PresetPlan};
 pub use read::read;
-pub use template::{Parameter, Template, Templates};
 pub use write::write;
 
 use crate::toml_reader::Fault;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tollgate_model::Violation;
 use tollgate_proto::v1;
 
-use super::{FaultyFile, field_names::translate_violation, resource::resource, template::Templates};
+use super::{FaultyFile, field_names::translate_violation, preset::PresetCatalog, resource::resource};
 use crate::{
     message::definition,
     text::visible,
@@ -23,7 +23,7 @@ pub(super) const NO_RESOURCES: &str =
 ///
 /// Lists every fault with its line and key: invalid TOML, unknown keys, values of the wrong type, duplicate names, unknown
 /// presets and parameters, and violations of the rules in `resource.proto`.
-pub fn read(text: &str, presets: &dyn Templates) -> Result<Vec<v1::Resource>, FaultyFile> {
+pub fn read(text: &str, presets: &dyn PresetCatalog) -> Result<Vec<v1::Resource>, FaultyFile> {
     let table = parse(text, EXAMPLE).map_err(|fault| FaultyFile(vec![fault]))?;
     let mut reader = Reader::new(text);
     let mut root = Section::root(&table);

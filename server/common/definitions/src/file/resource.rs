@@ -6,10 +6,10 @@ use std::{collections::BTreeMap, mem};
 use tollgate_proto::v1::{self, UnknownOperations};
 
 use super::{
-    limit::limits,
+    limit::read_limits,
+    preset::{Parameter, PresetCatalog, PresetPlan},
     spread,
     table::read_fields,
-    template::{Parameter, Template, Templates},
 };
 use crate::{
     reflect::Reflect,
@@ -21,7 +21,7 @@ use crate::{
 pub fn resource<'i>(
     reader: &mut Reader<'i>,
     mut section: Section<'_, 'i>,
-    presets: &dyn Templates,
+    presets: &dyn PresetCatalog,
 ) -> v1::Resource {
     // These are the names of the vendor's API keys, not keys of the TOML table.
     let keys = reader.texts(&mut section, "keys").unwrap_or_default();
@@ -45,7 +45,7 @@ pub fn resource<'i>(
     let mut resource = v1::Resource { keys, ..Reflect::from_dynamic(&message) };
 
     // Merge the file's lists with the preset's.
-    let merged_limits = limits(reader, limit_sections, preset_limits.clone());
+    let merged_limits = read_limits(reader, limit_sections, preset_limits.clone());
     resource.limits = spread::rescale_buckets(merged_limits, &preset_limits);
     resource.limits.extend(short_limits.into_iter().map(v1::Limit::from));
     append_preset_costs(&mut resource.operation_costs, preset_costs);
@@ -106,12 +106,12 @@ fn read_short_limits<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>)
 fn expand_preset<'i>(
     reader: &mut Reader<'i>,
     section: &mut Section<'_, 'i>,
-    presets: &dyn Templates,
+    presets: &dyn PresetCatalog,
     keys: &[String],
 ) -> Option<v1::Resource> {
     let name: String = reader.text(section, "preset")?;
-    let template = match presets.template(&name) {
-        Ok(template) => template,
+    let plan = match presets.find_plan(&name) {
+        Ok(plan) => plan,
         Err(problem) => {
             reader.reject(section, "preset", problem);
             // The parameters cannot be checked without the preset. Mark them as read, so that they are not reported as unknown.
@@ -119,22 +119,22 @@ fn expand_preset<'i>(
             return None;
         }
     };
-    let parameters = read_parameters(reader, section, &*template);
-    Some(template.expand(&parameters, keys))
+    let parameters = read_parameters(reader, section, &*plan);
+    Some(plan.expand(&parameters, keys))
 }
 
 /// Reads the values of the preset's parameters, and checks that the required ones are present.
 fn read_parameters<'i>(
     reader: &mut Reader<'i>,
     section: &mut Section<'_, 'i>,
-    template: &dyn Template,
+    plan: &dyn PresetPlan,
 ) -> BTreeMap<String, u64> {
     let values = reader.section(section, "parameters");
-    reject_missing_parameters(reader, section, values.as_ref(), template);
+    reject_missing_parameters(reader, section, values.as_ref(), plan);
 
     let mut given = BTreeMap::new();
     let Some(mut values) = values else { return given };
-    for parameter in template.parameters() {
+    for parameter in plan.parameters() {
         let Some(value) = reader.integer(&mut values, &parameter.name) else { continue };
         match parameter.check(value) {
             Ok(()) => {
@@ -152,12 +152,12 @@ fn reject_missing_parameters<'i>(
     reader: &mut Reader<'i>,
     section: &Section<'_, 'i>,
     values: Option<&Section<'_, 'i>>,
-    template: &dyn Template,
+    plan: &dyn PresetPlan,
 ) {
-    for parameter in template.parameters() {
+    for parameter in plan.parameters() {
         let Parameter { name, description, default: example, .. } = parameter;
         let is_given = values.is_some_and(|values| values.has(name));
-        if parameter.is_required && template.uses(name) && !is_given {
+        if parameter.is_required && plan.uses(name) && !is_given {
             let problem = format_args!(
                 "`{name}` is required ({description}), because the vendor publishes no figure: \
                  add it as in `parameters = {{ {name} = {example} }}`"

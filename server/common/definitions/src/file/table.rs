@@ -2,14 +2,10 @@
 //!
 //! The functions return `None` for a key that is absent or invalid. The `Reader` collects the faults.
 
-use std::str::FromStr;
-
 use prost_reflect::{DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, ReflectMessage, Value};
-use prost_types::Duration;
 
 use super::field_names::key;
 use crate::{
-    duration,
     nearest::unknown,
     reflect::{Reflect, enum_variants, is_duration, oneof, qualified_name},
     toml_reader::{Reader, Section},
@@ -74,7 +70,9 @@ pub fn read_single<'i>(
         Kind::Enum(descriptor) => {
             reader.word(section, key, &enum_variants(&descriptor)).map(Value::EnumNumber)
         }
-        _ if is_duration(field) => span(reader, section, key).map(|span| Value::Message(span.to_dynamic())),
+        _ if is_duration(field) => {
+            reader.wire_duration(section, key).map(|span| Value::Message(span.to_dynamic()))
+        }
         Kind::Message(_) => {
             let section = reader.section(section, key)?;
             Some(read_table(reader, section, base.get_field(field).as_message()?.clone()))
@@ -146,21 +144,4 @@ fn weekday_index(word: &str, weekdays: &[String]) -> Option<usize> {
         return None;
     }
     weekdays.iter().position(|day| day.starts_with(&word.to_lowercase()))
-}
-
-/// Reads a duration such as `10s`.
-pub fn span<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Option<Duration> {
-    reader.text(section, key).map(|DurationText(duration)| duration)
-}
-
-/// A duration as people write it.
-struct DurationText(Duration);
-
-impl FromStr for DurationText {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<DurationText, String> {
-        let duration = duration::parse(text)?;
-        Duration::try_from(duration).map(DurationText).map_err(|_| format!("`{text}` is too long"))
-    }
 }

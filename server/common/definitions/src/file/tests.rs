@@ -15,16 +15,16 @@ const EXAMPLE: &str = include_str!("../../../../../deploy/resources.example.toml
 const ANY_GENERATION: u64 = 7;
 
 /// An empty collection of presets.
-struct NoTemplates;
+struct NoPresets;
 
-impl Templates for NoTemplates {
-    fn template(&self, name: &str) -> Result<Box<dyn Template + '_>, String> {
+impl PresetCatalog for NoPresets {
+    fn find_plan(&self, name: &str) -> Result<Box<dyn PresetPlan + '_>, String> {
         Err(format!("`{name}` is unknown"))
     }
 }
 
 fn read(text: &str) -> Result<Vec<v1::Resource>, FaultyFile> {
-    super::read(text, &NoTemplates)
+    super::read(text, &NoPresets)
 }
 
 /// Reads the only resource of a file without validating it.
@@ -32,7 +32,7 @@ pub fn read_unchecked(text: &str) -> v1::Resource {
     let table = parse(text, "").unwrap();
     let mut reader = Reader::new(text);
     let section = reader.sections(&mut Section::root(&table), "resource").remove(0);
-    let resource = resource::resource(&mut reader, section, &NoTemplates);
+    let resource = resource::resource(&mut reader, section, &NoPresets);
     assert_eq!(reader.into_faults(), [], "{text}");
     resource
 }

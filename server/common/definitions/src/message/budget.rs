@@ -8,7 +8,7 @@ use tollgate_model::{
 };
 use tollgate_proto::v1;
 
-use super::{Fields, definition::read_each};
+use super::fields::{Fields, read_each};
 use crate::text::visible;
 
 pub(super) const WEEKDAYS: &str = "WEEKDAY_MONDAY to WEEKDAY_SUNDAY";

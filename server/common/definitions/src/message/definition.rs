@@ -6,7 +6,7 @@
 
 use tollgate_model::{
     Anchor, Concurrency, Description, Dimension, FixedWindow, InstanceRules, Label, LeakyBucket, Limit,
-    LimitKind, LimitName, Nanos, OperationCost, Resource, ResourceName, Scope, SlidingWindow, TimeZoneName,
+    LimitKind, LimitName, Nanos, OperationCost, Resource, ResourceName, SlidingWindow, TimeZoneName,
     TokenBucket,
 };
 use tollgate_proto::v1;
@@ -14,8 +14,10 @@ use tollgate_proto::v1;
 use super::{
     Fields, Invalid,
     budget::{WEEKDAYS, budget, queueing},
-    condition::{circuit_breaker, feedback_rules},
+    feedback::{circuit_breaker, feedback_rules},
+    fields::{or_default, read_each},
     known_operations::known_operations,
+    scope::read_scope,
 };
 use crate::text::visible;
 
@@ -32,7 +34,6 @@ const LEASE_MAX: Nanos = Nanos::from_secs(600);
 const GRACE_MAX: Nanos = Nanos::from_secs(5);
 
 const KINDS: &str = "token_bucket, leaky_bucket, fixed_window, sliding_window or concurrency";
-pub(super) const SCOPES: &str = "SCOPE_RESOURCE, SCOPE_KEY, SCOPE_CONSUMER or SCOPE_SUBJECT";
 const ANCHORS: &str = "ANCHOR_EPOCH, ANCHOR_MIDNIGHT, ANCHOR_WEEK, ANCHOR_MONTH or ANCHOR_FIRST_REQUEST";
 
 /// Reads and checks a definition.
@@ -98,13 +99,6 @@ fn read_operation_cost(fields: &mut Fields, path: &str, wire: &v1::OperationCost
     Some(OperationCost { operation, cost: wire.cost })
 }
 
-/// Reads every item, so that all faults are found. Returns `None` if any item is invalid.
-pub(super) fn read_each<W, T>(wire: Vec<W>, mut read: impl FnMut(usize, W) -> Option<T>) -> Option<Vec<T>> {
-    // Collecting directly into an `Option` would stop at the first invalid item.
-    let items: Vec<Option<T>> = wire.into_iter().enumerate().map(|(index, item)| read(index, item)).collect();
-    items.into_iter().collect()
-}
-
 /// The default dispatch tolerance, which is the time allowed between a grant and the call's arrival at the vendor. It is a
 /// twentieth of the shortest window, between 200 ms and 500 ms. A program's first call needs the 200 ms. The tolerance never
 /// exceeds a quarter of the window, because little of the window would remain usable.
@@ -136,7 +130,7 @@ fn read_limit(fields: &mut Fields, path: &str, wire: v1::Limit) -> Option<Limit>
         text => fields.name(&path_of("dimension"), Dimension::new(&visible(text))).map(Some),
     };
 
-    let scope = fields.variant(&path_of("scope"), wire.scope, SCOPES).map(scope);
+    let scope = read_scope(fields, &path_of("scope"), wire.scope);
     let renamed_from = match wire.renamed_from.as_str() {
         "" => Some(None),
         text => fields.name(&path_of("renamed_from"), LimitName::new(&visible(text))).map(Some),
@@ -153,20 +147,6 @@ fn read_limit(fields: &mut Fields, path: &str, wire: v1::Limit) -> Option<Limit>
         kind: kind?,
         renamed_from: renamed_from?,
     })
-}
-
-pub(super) fn scope(scope: v1::Scope) -> Scope {
-    match scope {
-        v1::Scope::Unspecified | v1::Scope::Resource => Scope::Resource,
-        v1::Scope::Key => Scope::Key,
-        v1::Scope::Consumer => Scope::Consumer,
-        v1::Scope::Subject => Scope::Subject,
-    }
-}
-
-/// Protobuf sends an unset number as 0.
-pub(super) fn or_default(number: u32, default: u32) -> u32 {
-    if number == 0 { default } else { number }
 }
 
 fn read_kind(fields: &mut Fields, path: &str, kind: Option<v1::limit::Kind>) -> Option<LimitKind> {

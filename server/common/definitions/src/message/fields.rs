@@ -116,6 +116,18 @@ impl Fields {
     }
 }
 
+/// Reads every item, so that all faults are found. Returns `None` if any item is invalid.
+pub(super) fn read_each<W, T>(wire: Vec<W>, mut read: impl FnMut(usize, W) -> Option<T>) -> Option<Vec<T>> {
+    // Collecting directly into an `Option` would stop at the first invalid item.
+    let items: Vec<Option<T>> = wire.into_iter().enumerate().map(|(index, item)| read(index, item)).collect();
+    items.into_iter().collect()
+}
+
+/// Protobuf sends an unset number as 0.
+pub(super) fn or_default(number: u32, default: u32) -> u32 {
+    if number == 0 { default } else { number }
+}
+
 fn to_nanos(duration: Duration) -> Result<Nanos, &'static str> {
     let signs_differ =
         (duration.seconds < 0 && duration.nanos > 0) || (duration.seconds > 0 && duration.nanos < 0);

@@ -3,7 +3,7 @@
 use tollgate_model::{KnownOperations, Label, UnknownOperations};
 use tollgate_proto::v1;
 
-use super::{Fields, definition::read_each};
+use super::fields::{Fields, read_each};
 use crate::text::visible;
 
 const NAMES: &str = "UNKNOWN_OPERATIONS_ACCEPT, UNKNOWN_OPERATIONS_REPORT or UNKNOWN_OPERATIONS_REFUSE";

@@ -7,17 +7,18 @@ mod availability;
 mod budget;
 mod condition;
 mod definition;
+mod feedback;
 mod fields;
 mod known_operations;
 mod resource;
+mod scope;
 
 pub use self::{
     availability::pause,
     budget::waiters_per_consumer,
-    condition::{
-        call_scope, circuit, feedback_rules_to_wire, outcome_to_wire, pace, refusal_reason, refusals,
-    },
+    condition::{call_scope, circuit, outcome_to_wire, pace, refusal_reason, refusals},
     definition::{SCOPE_VALUES, definition},
+    feedback::feedback_rules_to_wire,
     fields::{Fields, Invalid},
     resource::resource,
 };

@@ -1,19 +1,16 @@
 //! Converts a resource's definition from the limiter's types to a message.
 
-use tollgate_model::{
-    Anchor, Concurrency, FixedWindow, Limit, LimitKind, OperationCost, Scope, StoredResource,
-};
+use tollgate_model::{Anchor, Concurrency, FixedWindow, Limit, LimitKind, OperationCost, StoredResource};
 use tollgate_proto::v1;
 
 use super::{
     availability::{key_status, pause},
     budget::budget_to_wire,
-    condition::{
-        circuit_breaker_to_wire, condition, feedback_rules_to_wire, refused_calls,
-        tightened as tightened_limit,
-    },
+    condition::{condition, refused_calls, tightened_limit},
     duration,
+    feedback::{circuit_breaker_to_wire, feedback_rules_to_wire},
     known_operations::unknown_operations_to_wire,
+    scope::scope_to_wire,
 };
 
 /// The definition with all its defaults spelt out, the pauses and key states that operators set, and what the vendor reports.
@@ -70,15 +67,6 @@ fn limit(limit: Limit) -> v1::Limit {
         shadow: limit.shadow,
         kind: Some(kind(limit.kind)),
         renamed_from: limit.renamed_from.map(|name| name.to_string()).unwrap_or_default(),
-    }
-}
-
-pub(super) fn scope_to_wire(scope: Scope) -> v1::Scope {
-    match scope {
-        Scope::Resource => v1::Scope::Resource,
-        Scope::Key => v1::Scope::Key,
-        Scope::Consumer => v1::Scope::Consumer,
-        Scope::Subject => v1::Scope::Subject,
     }
 }
 

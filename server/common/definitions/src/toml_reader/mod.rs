@@ -9,6 +9,7 @@
 mod fault;
 mod location;
 mod syntax;
+mod values;
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
@@ -299,7 +300,7 @@ impl<'t, 'i> Section<'t, 'i> {
     }
 
     /// The string under a key, without marking the key as read.
-    pub fn stated(&self, key: &str) -> Option<&'t str> {
+    pub fn peek_text(&self, key: &str) -> Option<&'t str> {
         self.table.get(key)?.get_ref().as_str()
     }
 

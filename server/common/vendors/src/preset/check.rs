@@ -8,7 +8,7 @@ use tollgate_definitions::{
 };
 use tollgate_model::{Label, LimitName, MAX_AMOUNT, ResourceName, glob::matches};
 
-use super::{Operation, Plan, Preset, expand::window_amount_mut};
+use super::{Operation, Plan, Preset, expand::window_amount};
 use crate::{FigureMeaning, route::Route};
 
 /// Returns all faults of the preset. `plan_lines` has the line of the file on which each plan begins.
@@ -158,9 +158,7 @@ fn check_allowances(preset: &Preset, plan: &Plan, problems: &mut Vec<String>) {
             let names = preset.parameters.iter().map(|parameter| parameter.name.as_str());
             problems.push(format!("allowance: {}", unknown_name_message(&allowance.parameter, names)));
         }
-        // The limit is cloned only because `window_amount_mut` needs mutable access.
-        if !plan.limits.iter().any(|limit| window_amount_mut(&mut limit.clone(), &allowance.limit).is_some())
-        {
+        if !plan.limits.iter().any(|limit| window_amount(limit, &allowance.limit).is_some()) {
             problems.push(format!("allowance: `{}` is no window of this plan", allowance.limit));
         }
     }

@@ -24,7 +24,7 @@ impl Preset {
 
         // A window that gets its whole amount from a parameter is left out if that parameter is 0.
         for allowance in &plan.allowances {
-            limits.retain_mut(|limit| !matches!(window_amount_mut(limit, &allowance.limit), Some(0)));
+            limits.retain(|limit| window_amount(limit, &allowance.limit) != Some(0));
         }
         limits
     }
@@ -108,7 +108,15 @@ fn circuit_breaker(keys: &[String]) -> CircuitBreaker {
 }
 
 /// The amount of `limit`, if it is a window with this name.
-pub(super) fn window_amount_mut<'l>(limit: &'l mut Limit, name: &str) -> Option<&'l mut u64> {
+pub(super) fn window_amount(limit: &Limit, name: &str) -> Option<u64> {
+    match limit.kind.as_ref()? {
+        Kind::FixedWindow(window) if limit.name == name => Some(window.amount),
+        Kind::SlidingWindow(window) if limit.name == name => Some(window.amount),
+        _ => None,
+    }
+}
+
+fn window_amount_mut<'l>(limit: &'l mut Limit, name: &str) -> Option<&'l mut u64> {
     if limit.name != name {
         return None;
     }

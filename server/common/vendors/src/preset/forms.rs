@@ -5,7 +5,6 @@ use tollgate_definitions::toml_reader::{Reader, Section};
 
 use crate::{
     batch::BatchFormat,
-    route::one_or_more,
     usage::{FamilyRule, ModelPattern, RequestForm, UsageForm, family_of},
 };
 
@@ -40,14 +39,14 @@ pub fn usage<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Option<
         }
     }
     let form = UsageForm {
-        at: one_or_more(reader, &mut section, "at"),
+        at: reader.one_or_more(&mut section, "at"),
         start_at: reader.text(&mut section, "start_at"),
         input: sums(reader, &mut section, "input"),
         output: sums(reader, &mut section, "output"),
         total: reader.text(&mut section, "total"),
         steps: reader.text(&mut section, "steps"),
-        id_at: one_or_more(reader, &mut section, "id_at"),
-        text_at: one_or_more(reader, &mut section, "text_at"),
+        id_at: reader.one_or_more(&mut section, "id_at"),
+        text_at: reader.one_or_more(&mut section, "text_at"),
         request: match reader.section(&mut section, "request") {
             Some(section) => request(reader, section),
             None => RequestForm {
@@ -68,7 +67,7 @@ pub fn families<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Vec<
 
 fn family<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> FamilyRule {
     let rule = FamilyRule {
-        models: one_or_more(reader, &mut section, "models"),
+        models: reader.one_or_more(&mut section, "models"),
         name: reader.text(&mut section, "name"),
     };
     if !section.has("models") {
@@ -90,7 +89,7 @@ fn family<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> FamilyRu
 
 /// Sums of fields, such as `input_tokens + cache_write_tokens`.
 fn sums<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Vec<Vec<String>> {
-    let texts: Vec<String> = one_or_more(reader, section, key);
+    let texts: Vec<String> = reader.one_or_more(section, key);
     let sums: Vec<Vec<_>> =
         texts.iter().map(|sum| sum.split('+').map(|name| name.trim().to_owned()).collect()).collect();
     if sums.iter().flatten().any(|name| name.is_empty() || name.contains(['/', ' '])) {
@@ -106,14 +105,14 @@ fn sums<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -
 fn request<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> RequestForm {
     let form = RequestForm {
         model_at: reader.text(&mut section, "model_at"),
-        model_follows: one_or_more(reader, &mut section, "model_follows"),
-        max_output_at: one_or_more(reader, &mut section, "max_output_at"),
-        choices_at: one_or_more(reader, &mut section, "choices_at"),
+        model_follows: reader.one_or_more(&mut section, "model_follows"),
+        max_output_at: reader.one_or_more(&mut section, "max_output_at"),
+        choices_at: reader.one_or_more(&mut section, "choices_at"),
         previous_at: reader.text(&mut section, "previous_at"),
         background_at: reader.text(&mut section, "background_at"),
-        data_fields: one_or_more(reader, &mut section, "data_fields"),
-        reference_fields: one_or_more(reader, &mut section, "reference_fields"),
-        cache_fields: one_or_more(reader, &mut section, "cache_fields"),
+        data_fields: reader.one_or_more(&mut section, "data_fields"),
+        reference_fields: reader.one_or_more(&mut section, "reference_fields"),
+        cache_fields: reader.one_or_more(&mut section, "cache_fields"),
         image_tokens: reader.integer(&mut section, "image_tokens").unwrap_or(IMAGE_TOKENS).into(),
         audio_bytes_per_token: reader
             .integer(&mut section, "audio_bytes_per_token")

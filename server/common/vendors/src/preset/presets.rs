@@ -7,7 +7,7 @@ use std::{
 };
 
 use tollgate_definitions::{
-    file::{self, FaultyFile, Parameter, Template, Templates},
+    file::{self, FaultyFile, Parameter, PresetCatalog, PresetPlan},
     toml_reader::{Fault, unknown},
 };
 use tollgate_proto::v1;
@@ -65,21 +65,32 @@ pub struct Presets {
     unusual_headers: OnceLock<Vec<String>>,
 }
 
-/// A built-in preset is parsed at its first use, because most commands and proxies need only one.
 #[derive(Debug)]
-struct Entry {
-    /// The TOML of a built-in preset. Empty for a user's preset, which is already parsed.
-    text: &'static str,
-    preset: OnceLock<Arc<Preset>>,
+enum Entry {
+    /// A built-in preset is parsed at its first use, because most commands and proxies need only one.
+    BuiltIn {
+        text: &'static str,
+        parsed: OnceLock<Arc<Preset>>,
+    },
+    FromUser(Arc<Preset>),
 }
 
 impl Entry {
-    fn is_from_user(&self) -> bool {
-        self.text.is_empty()
+    fn preset(&self) -> &Arc<Preset> {
+        match self {
+            Entry::BuiltIn { text, parsed } => {
+                parsed.get_or_init(|| Arc::new(read(text).expect("a test reads every built-in preset")))
+            }
+            Entry::FromUser(preset) => preset,
+        }
     }
 
-    fn preset(&self) -> &Arc<Preset> {
-        self.preset.get_or_init(|| Arc::new(read(self.text).expect("a test reads every built-in preset")))
+    /// Whether the preset may have a `[usage]` table. Does not parse the preset.
+    fn may_have_usage(&self) -> bool {
+        match self {
+            Entry::BuiltIn { text, .. } => text.contains("[usage"),
+            Entry::FromUser(preset) => preset.usage.is_some(),
+        }
     }
 }
 
@@ -92,7 +103,8 @@ impl Presets {
                 // Find the vendor without parsing the file.
                 let vendor = text.lines().find_map(|line| line.strip_prefix("vendor = "));
                 let vendor = vendor.expect("every built-in preset names its vendor").trim_matches('"');
-                by_vendor.insert(vendor.to_owned(), Arc::new(Entry { text, preset: OnceLock::new() }));
+                by_vendor
+                    .insert(vendor.to_owned(), Arc::new(Entry::BuiltIn { text, parsed: OnceLock::new() }));
             }
             Presets { by_vendor, unusual_headers: OnceLock::new() }
         });
@@ -103,8 +115,7 @@ impl Presets {
     pub fn add(&mut self, preset: Preset) {
         // Forget the cached list, because the new preset may read other headers.
         self.unusual_headers.take();
-        self.by_vendor
-            .insert(preset.vendor.clone(), Arc::new(Entry { text: "", preset: Arc::new(preset).into() }));
+        self.by_vendor.insert(preset.vendor.clone(), Arc::new(Entry::FromUser(Arc::new(preset))));
     }
 
     /// The headers that these presets read, but that clients report only if a grant asks for them.
@@ -154,8 +165,7 @@ impl Presets {
     /// The presets that describe how a vendor reports LLM tokens.
     pub fn with_usage(&self) -> impl Iterator<Item = &Preset> {
         // Avoid parsing the built-in presets that have no `[usage]` table.
-        let candidates =
-            self.by_vendor.values().filter(|entry| entry.is_from_user() || entry.text.contains("[usage"));
+        let candidates = self.by_vendor.values().filter(|entry| entry.may_have_usage());
         candidates.map(|entry| &**entry.preset()).filter(|preset| preset.usage.is_some())
     }
 
@@ -189,9 +199,7 @@ impl Presets {
         let names = preset.plans.iter().map(|plan| plan.name.as_str());
         Ok((preset, selected.ok_or_else(|| format!("{vendor}: {}", unknown(plan, names)))?))
     }
-}
 
-impl Presets {
     /// Reads a file of resources, which may be based on these presets.
     ///
     /// # Errors
@@ -202,8 +210,8 @@ impl Presets {
     }
 }
 
-impl Templates for Presets {
-    fn template(&self, name: &str) -> Result<Box<dyn Template + '_>, String> {
+impl PresetCatalog for Presets {
+    fn find_plan(&self, name: &str) -> Result<Box<dyn PresetPlan + '_>, String> {
         match self.select(name) {
             Ok((preset, plan)) => Ok(Box::new(Selected { preset, plan })),
             Err(problem) if self.has_vendor_of(name) => Err(problem),
@@ -218,7 +226,7 @@ struct Selected<'p> {
     plan: &'p Plan,
 }
 
-impl Template for Selected<'_> {
+impl PresetPlan for Selected<'_> {
     fn parameters(&self) -> &[Parameter] {
         &self.preset.parameters
     }

@@ -43,13 +43,8 @@
 //!
 //! The functions here read all keys of a table before they give up with `?`, so that the reader collects every fault.
 
-use std::time::Duration;
-
 use http::HeaderName;
-use tollgate_definitions::{
-    file::limit::span,
-    toml_reader::{Reader, Section},
-};
+use tollgate_definitions::toml_reader::{Reader, Section};
 use tollgate_model::{CallLabel, Dimension, LimitName};
 
 use crate::{
@@ -100,8 +95,7 @@ pub fn profile<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Profi
     let headers = reader.sections(root, "header");
     let refusals = reader.sections(root, "limited");
     let headers = headers.into_iter().filter_map(|section| header(reader, section)).collect();
-    let mut refusals: Vec<_> =
-        refusals.into_iter().filter_map(|section| refusal_pattern(reader, section)).collect();
+    let mut refusals: Vec<_> = refusals.into_iter().map(|section| refusal_pattern(reader, section)).collect();
     if !refusals.iter().any(|pattern| pattern.status == TOO_MANY_REQUESTS) {
         refusals.push(RefusalPattern::status(TOO_MANY_REQUESTS));
     }
@@ -249,7 +243,7 @@ fn condition<'i>(reader: &mut Reader<'i>, parent: &mut Section<'_, 'i>, key: &st
     Some(Condition { header: header?, value })
 }
 
-fn refusal_pattern<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<RefusalPattern> {
+fn refusal_pattern<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> RefusalPattern {
     // A missing status becomes 0, which is rejected.
     let status = reader.integer(&mut section, "status").unwrap_or(0);
     if !(100..600).contains(&status) {
@@ -264,13 +258,13 @@ fn refusal_pattern<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) ->
         limit: optional_limit(reader, &mut section, "limit"),
         presumed_limit: optional_limit(reader, &mut section, "presumed_limit"),
         time_follows: reader.text(&mut section, "time_follows"),
-        wait: wait(reader, &mut section, "wait"),
-        default_wait: wait(reader, &mut section, "default_wait"),
+        wait: reader.duration(&mut section, "wait"),
+        default_wait: reader.duration(&mut section, "default_wait"),
         scope: scope(reader, &mut section),
         is_not_performed: reader.boolean(&mut section, "not_performed").unwrap_or(false),
     };
     reader.finish(section);
-    Some(pattern)
+    pattern
 }
 
 fn scope<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<Vec<CallLabel>> {
@@ -282,8 +276,4 @@ fn scope<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<V
         reader.reject(section, "concerns", format_args!("must be a list of {known}"));
     }
     labels
-}
-
-fn wait<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Option<Duration> {
-    span(reader, section, key).and_then(|wait| wait.try_into().ok())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jiff::civil::Date;
 use prost_types::Duration;
 use tollgate_definitions::{
-    file::limit::{limits, required, required_integer, span},
+    file::read_limits,
     toml_reader::{Reader, Section, parse},
 };
 
@@ -52,17 +52,17 @@ fn preset<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>, text: &str) -
     let plan_lines = plans.iter().map(|plan| plan.line(reader)).collect();
     let parameters = reader.sections(root, "parameter");
     let mut preset = Preset {
-        vendor: required(reader, root, "vendor"),
-        title: required(reader, root, "title"),
+        vendor: reader.required_text(root, "vendor"),
+        title: reader.required_text(root, "title"),
         origin: reader.text(root, "origin"),
         other_origins: reader.each_text(root, "other_origins"),
         credential: crate::credential::rules(reader, root),
-        default_plan: required(reader, root, "default_plan"),
+        default_plan: reader.required_text(root, "default_plan"),
         notes: reader.texts(root, "notes").unwrap_or_default(),
         parameters: parameters.into_iter().map(|section| parameter(reader, section)).collect(),
         plans: plans.into_iter().map(|section| plan(reader, section, &shared)).collect(),
-        code_at: route::any_number(reader, root, "code_at"),
-        code_elements: route::one_or_more(reader, root, "code_elements"),
+        code_at: reader.zero_or_more(root, "code_at"),
+        code_elements: reader.one_or_more(root, "code_elements"),
         batch: forms::batch(reader, root),
         usage: forms::usage(reader, root).map(Arc::new),
         families: forms::families(reader, root),
@@ -106,8 +106,8 @@ fn plan_defaults<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Pla
     let inherited_limits = Vec::new();
     PlanDefaults {
         provenance,
-        limits: limits(reader, limit_sections, inherited_limits),
-        dispatch_tolerance: span(reader, root, "dispatch_tolerance"),
+        limits: read_limits(reader, limit_sections, inherited_limits),
+        dispatch_tolerance: reader.wire_duration(root, "dispatch_tolerance"),
         operations: operations(reader, root),
     }
 }
@@ -159,14 +159,16 @@ fn provenance<'i>(
 fn plan<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>, shared: &PlanDefaults) -> Plan {
     let allowances = reader.sections(&mut section, "allowance");
     let plan = Plan {
-        name: required(reader, &mut section, "name"),
+        name: reader.required_text(&mut section, "name"),
         description: reader.text(&mut section, "description").unwrap_or_default(),
         provenance: provenance(reader, &mut section, &shared.provenance),
         operations: with_shared_operations(operations(reader, &mut section), &shared.operations),
-        dispatch_tolerance: span(reader, &mut section, "dispatch_tolerance").or(shared.dispatch_tolerance),
+        dispatch_tolerance: reader
+            .wire_duration(&mut section, "dispatch_tolerance")
+            .or(shared.dispatch_tolerance),
         limits: {
             let sections = reader.sections(&mut section, "limit");
-            limits(reader, sections, shared.limits.clone())
+            read_limits(reader, sections, shared.limits.clone())
         },
         allowances: allowances.into_iter().map(|section| allowance(reader, section)).collect(),
     };
@@ -187,9 +189,9 @@ fn with_shared_operations(own: Vec<Operation>, shared: &[Operation]) -> Vec<Oper
 
 fn allowance<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Allowance {
     let allowance = Allowance {
-        limit: required(reader, &mut section, "limit"),
-        parameter: required(reader, &mut section, "parameter"),
-        amount: required_integer(reader, &mut section, "amount"),
+        limit: reader.required_text(&mut section, "limit"),
+        parameter: reader.required_text(&mut section, "parameter"),
+        amount: reader.required_integer(&mut section, "amount"),
         per: reader.integer(&mut section, "per").unwrap_or(1),
     };
     if allowance.per == 0 {
@@ -208,9 +210,9 @@ fn parameter<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Param
     let value_key = if is_required { "example" } else { "default" };
     let parameter = Parameter {
         is_required,
-        name: required(reader, &mut section, "name"),
-        description: required(reader, &mut section, "description"),
-        default: required_integer(reader, &mut section, value_key),
+        name: reader.required_text(&mut section, "name"),
+        description: reader.required_text(&mut section, "description"),
+        default: reader.required_integer(&mut section, value_key),
         most: reader.integer(&mut section, "most").unwrap_or(DEFAULT_PARAMETER_MAX),
     };
     if let Err(problem) = parameter.check(parameter.default) {
@@ -228,8 +230,8 @@ fn operations<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Vec
 
 fn operation<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Operation {
     let operation = Operation {
-        name: required(reader, &mut section, "name"),
-        description: required(reader, &mut section, "description"),
+        name: reader.required_text(&mut section, "name"),
+        description: reader.required_text(&mut section, "description"),
         cost: reader.integer(&mut section, "cost").unwrap_or(1),
         records: reader.integer(&mut section, "records"),
     };

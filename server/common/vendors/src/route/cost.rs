@@ -28,7 +28,7 @@ pub struct Quantity {
 
 /// A `Quantity` rule applied to one call's URL. `resolve` completes it once the body is available.
 #[derive(Clone, Debug)]
-pub(super) struct CallQuantity {
+pub(super) struct PendingQuantity {
     is_number: bool,
     /// The body fields to try, in order. They take precedence over `fallback`.
     body_fields: Vec<String>,
@@ -36,11 +36,11 @@ pub(super) struct CallQuantity {
     fallback: Option<u64>,
 }
 
-impl CallQuantity {
+impl PendingQuantity {
     /// Goes through the rule's values until one is known without the body, and notes the body fields that come before it.
-    pub fn new(rule: &Quantity, captures: &Captures<'_>, query: &str) -> CallQuantity {
+    pub fn new(rule: &Quantity, captures: &Captures<'_>, query: &str) -> PendingQuantity {
         let mut quantity =
-            CallQuantity { is_number: rule.is_number, body_fields: Vec::new(), fallback: None };
+            PendingQuantity { is_number: rule.is_number, body_fields: Vec::new(), fallback: None };
         for template in &rule.values {
             match template.variable() {
                 Some(Variable::Body(path)) => quantity.body_fields.push(path.clone()),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tollgate_definitions::toml_reader::{Reader, Section};
 
-use super::{any_number, one_or_more};
 use crate::{
     ErrorRules, preset,
     verdict::{RejectionRule, RejectionTest},
@@ -12,8 +11,7 @@ use crate::{
 
 /// Reads the route's `error` rules, and `code_at`, which locates the error code in a response. `None` if there are no rules.
 pub fn errors<'i>(reader: &mut Reader<'i>, route: &mut Section<'_, 'i>) -> Option<Arc<ErrorRules>> {
-    // `code_at` may be one position or a list of any length.
-    let code_at = any_number(reader, route, "code_at");
+    let code_at = reader.zero_or_more(route, "code_at");
     let patterns = preset::errors(reader, route);
     if route.has("code_at") && !route.has("error") {
         reader.reject(route, "code_at", "needs `error`, which says what the codes mean");
@@ -36,11 +34,11 @@ fn rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> RejectionR
         reader.reject(&section, "at", "is required: a JSON pointer such as \"/errors/*\"");
     }
     let rule = RejectionRule {
-        at: one_or_more(reader, &mut section, "at"),
+        at: reader.one_or_more(&mut section, "at"),
         when: reader.section(&mut section, "when").and_then(|section| rejection_test(reader, section)),
         ids_at: reader.text(&mut section, "ids_at"),
-        accepted_at: one_or_more(reader, &mut section, "accepted_at"),
-        reason_at: one_or_more(reader, &mut section, "reason_at"),
+        accepted_at: reader.one_or_more(&mut section, "accepted_at"),
+        reason_at: reader.one_or_more(&mut section, "reason_at"),
     };
     reader.finish(section);
     rule
@@ -64,6 +62,6 @@ fn values<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str)
     if section.has_boolean(key) {
         reader.boolean(section, key).iter().map(bool::to_string).collect()
     } else {
-        one_or_more(reader, section, key)
+        reader.one_or_more(section, key)
     }
 }

@@ -2,7 +2,7 @@
 
 use tollgate_definitions::toml_reader::{Reader, Section};
 
-use super::{PathPattern, one_or_more, path};
+use super::{PathPattern, path};
 use crate::Pointer;
 
 /// A `[[fields]]` table of a preset.
@@ -28,9 +28,9 @@ impl FieldsRule {
 pub fn fields_rules<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Vec<FieldsRule> {
     let mut rules = Vec::new();
     for mut section in reader.sections(root, "fields") {
-        super::merge::require(reader, &section, &["path"]);
+        reader.require(&section, &["path"]);
         rules.push(FieldsRule {
-            paths: one_or_more(reader, &mut section, "path"),
+            paths: reader.one_or_more(&mut section, "path"),
             at: reader.text(&mut section, "at").unwrap_or_default(),
             clears_with_null: reader.boolean(&mut section, "clears_with_null"),
         });

@@ -36,8 +36,7 @@ mod useless_cache;
 use http::Method;
 pub use tollgate_model::glob::matches as operation_matches;
 
-pub(crate) use self::read::{any_number, one_or_more};
-use self::{cost::CallQuantity, path::Captures, record::Records, subject::Subject};
+use self::{cost::PendingQuantity, path::Captures, record::PendingRecords, subject::PendingSubject};
 pub use self::{
     cost::{Quantity, StatedCost, cost_at, cost_in_header},
     fields::{FieldsRule, fields_rules},
@@ -98,9 +97,9 @@ pub struct Match {
     pub operation: Option<String>,
     /// The settings of the matching route.
     pub settings: Settings,
-    subject: Option<Subject>,
-    records: Option<Records>,
-    quantity: Option<CallQuantity>,
+    subject: Option<PendingSubject>,
+    records: Option<PendingRecords>,
+    quantity: Option<PendingQuantity>,
 }
 
 impl Routes {
@@ -158,32 +157,35 @@ impl Route {
     /// Builds the match for a call whose method and path fit this route. Returns `None` if the call fails `only_if`.
     fn apply(&self, captures: &Captures<'_>, query: &str) -> Option<Match> {
         // The operation gets the value as `only_if.is` spells it, so that it never contains the caller's own text.
-        let listed_spelling = match &self.only_if {
-            Some(condition) => condition.accept(&condition.value.find(captures, query)?)?,
-            None => "",
-        };
+        let mut listed_spelling = "";
+        if let Some(condition) = &self.only_if {
+            let value = condition.value.find(captures, query)?;
+            if !condition.accepts(&value) {
+                return None;
+            }
+            listed_spelling = condition.listed_spelling(&value).unwrap_or("");
+        }
         Some(Match {
             operation: self.operation.as_ref().map(|operation| operation.fill(listed_spelling)),
             settings: self.settings.clone(),
-            quantity: self.quantity.as_ref().map(|quantity| CallQuantity::new(quantity, captures, query)),
-            subject: (!self.subjects.is_empty()).then(|| Subject::new(&self.subjects, captures, query)),
+            quantity: self.quantity.as_ref().map(|quantity| PendingQuantity::new(quantity, captures, query)),
+            subject: (!self.subjects.is_empty())
+                .then(|| PendingSubject::new(&self.subjects, captures, query)),
             records: (!self.records.is_empty())
-                .then(|| Records::new(&self.records, &self.records_unless, captures, query)),
+                .then(|| PendingRecords::new(&self.records, &self.records_unless, captures, query)),
         })
     }
 }
 
 impl Condition {
-    /// Returns `None` if the value fails the test. Otherwise returns its spelling in `is`, or an empty string if `is` is empty.
-    fn accept(&self, value: &str) -> Option<&str> {
-        if let Some(least) = self.at_least
-            && value.trim().parse::<u64>().ok()? < least
-        {
-            return None;
-        }
-        if self.is.is_empty() {
-            return Some("");
-        }
+    fn accepts(&self, value: &str) -> bool {
+        let is_high_enough =
+            self.at_least.is_none_or(|least| value.trim().parse::<u64>().is_ok_and(|number| number >= least));
+        is_high_enough && (self.is.is_empty() || self.listed_spelling(value).is_some())
+    }
+
+    /// The value as `is` spells it.
+    fn listed_spelling(&self, value: &str) -> Option<&str> {
         self.is.iter().find(|listed| listed.eq_ignore_ascii_case(value)).map(String::as_str)
     }
 }
@@ -205,9 +207,9 @@ impl Match {
 
     /// Whether the subject, the ids of records or the cost may be in the body.
     pub fn needs_body(&self) -> bool {
-        self.subject.as_ref().is_some_and(Subject::needs_body)
-            || self.records.as_ref().is_some_and(Records::needs_body)
-            || self.quantity.as_ref().is_some_and(CallQuantity::needs_body)
+        self.subject.as_ref().is_some_and(PendingSubject::needs_body)
+            || self.records.as_ref().is_some_and(PendingRecords::needs_body)
+            || self.quantity.as_ref().is_some_and(PendingQuantity::needs_body)
             || self.settings.batch == Some(true)
             || self.settings.reserve_at.is_some()
     }

@@ -3,13 +3,10 @@
 //! A fault does not stop the reading: `reader.reject` records it, so that the user sees all faults at once. `reader.finish`
 //! reports the unknown keys of a table.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{str::FromStr, time::Duration};
 
 use http::Method;
-use tollgate_definitions::{
-    file::limit::span,
-    toml_reader::{Reader, Section, unknown},
-};
+use tollgate_definitions::toml_reader::{Reader, Section, unknown};
 use tollgate_model::{Dimension, Label, MAX_AMOUNT};
 use tollgate_proto::v1::Priority;
 
@@ -34,16 +31,16 @@ fn read_route<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Rout
     if !section.has("path") {
         reader.reject(&section, "path", "is required, such as \"/v1/contacts/*\"; \"/**\" matches all");
     }
-    let methods: Vec<KnownMethod> = one_or_more(reader, &mut section, "method");
+    let methods: Vec<KnownMethod> = reader.one_or_more(&mut section, "method");
     let route = Route {
         line: section.line(reader),
         methods: methods.into_iter().map(|method| method.0).collect(),
-        paths: one_or_more(reader, &mut section, "path"),
+        paths: reader.one_or_more(&mut section, "path"),
         only_if: condition(reader, &mut section),
         operation: reader.text(&mut section, "operation"),
-        subjects: one_or_more(reader, &mut section, "subject"),
-        records: one_or_more(reader, &mut section, "record"),
-        records_unless: one_or_more(reader, &mut section, "record_unless"),
+        subjects: reader.one_or_more(&mut section, "subject"),
+        records: reader.one_or_more(&mut section, "record"),
+        records_unless: reader.one_or_more(&mut section, "record_unless"),
         quantity: read_quantity(reader, &mut section),
         settings: read_settings(reader, &mut section),
     };
@@ -65,7 +62,7 @@ pub(super) fn condition<'i>(reader: &mut Reader<'i>, route: &mut Section<'_, 'i>
             "must be a capture such as \"{id}\" or a parameter such as \"{query.page}\"",
         );
     }
-    let is = one_or_more(reader, &mut section, "is");
+    let is = reader.one_or_more(&mut section, "is");
     let at_least = reader.integer(&mut section, "at_least");
     reader.finish(section);
     Some(Condition { value: value?, is, at_least })
@@ -86,10 +83,10 @@ fn read_settings<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> 
         amount: dimension.zip(cost),
         consumer: reader.text(section, "consumer"),
         priority: reader.word(section, "priority", &PRIORITIES),
-        max_wait: span(reader, section, "max_wait").and_then(|wait| wait.try_into().ok()),
-        cache: span(reader, section, "cache").and_then(|time| time.try_into().ok()),
-        cache_misses: span(reader, section, "cache_misses").and_then(|time| time.try_into().ok()),
-        skip_repeats: span(reader, section, "skip_repeats").and_then(|time| time.try_into().ok()),
+        max_wait: reader.duration(section, "max_wait"),
+        cache: reader.duration(section, "cache"),
+        cache_misses: reader.duration(section, "cache_misses"),
+        skip_repeats: reader.duration(section, "skip_repeats"),
         shared: reader.boolean(section, "shared"),
         read_only: reader.boolean(section, "read_only"),
         success_status: reader.integer(section, "success_status"),
@@ -130,7 +127,7 @@ fn read_quantity_values<'i>(
     section: &mut Section<'_, 'i>,
     key: &str,
 ) -> Vec<Template> {
-    let values: Vec<Template> = one_or_more(reader, section, key);
+    let values: Vec<Template> = reader.one_or_more(section, key);
     if !values.iter().all(is_variable_or_number) {
         reader.reject(
             section,
@@ -256,41 +253,6 @@ fn labels(route: &Route) -> Vec<(&'static str, String)> {
         labels.push(("consumer", consumer.clone()));
     }
     labels
-}
-
-/// Reads a string, or a list of at least one string.
-pub fn one_or_more<'i, T>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Vec<T>
-where
-    T: FromStr<Err: fmt::Display>,
-{
-    let texts: Vec<String> = any_number(reader, section, key);
-    if texts.is_empty() && section.has_list(key) {
-        reader.reject(section, key, "must list at least one string");
-    }
-    parse_all(reader, section, key, &texts)
-}
-
-/// Reads a string, or a list of strings that may be empty.
-pub fn any_number<'i, T>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>, key: &str) -> Vec<T>
-where
-    T: FromStr<Err: fmt::Display>,
-{
-    let texts = if section.has_list(key) {
-        reader.texts(section, key).unwrap_or_default()
-    } else {
-        reader.text(section, key).into_iter().collect()
-    };
-    parse_all(reader, section, key, &texts)
-}
-
-fn parse_all<'i, T>(reader: &mut Reader<'i>, section: &Section<'_, 'i>, key: &str, texts: &[String]) -> Vec<T>
-where
-    T: FromStr<Err: fmt::Display>,
-{
-    texts
-        .iter()
-        .filter_map(|text| text.parse().map_err(|why| reader.reject(section, key, why)).ok())
-        .collect()
 }
 
 /// One of `METHODS`. HTTP allows any word as a method, so a misspelt method would silently match nothing.

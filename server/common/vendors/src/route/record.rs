@@ -1,6 +1,6 @@
 //! Finds the records that a call reads or writes, so that a write invalidates only their cached responses.
 //!
-//! This takes two steps. `Records::new` collects the ids in the URL when a route matches. `Records::resolve` adds the ids in the
+//! This takes two steps. `PendingRecords::new` collects the ids in the URL when a route matches. `resolve` adds the ids in the
 //! body, and returns the final `CallRecords`. A route's `record_unless` lists parameters that change the meaning of the ids. If a
 //! call has such a parameter, its records count as unknown. For example, `?idProperty=email` turns an id into an address.
 
@@ -26,7 +26,7 @@ impl CallRecords {
 
 /// What is known of a call's records before its body is read.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Records {
+pub(super) struct PendingRecords {
     in_url: CallRecords,
     /// Whether the path or the query has a parameter that `record_unless` lists. All other fields are then empty.
     are_unknown: bool,
@@ -36,11 +36,16 @@ pub(super) struct Records {
     unless_in_body: Vec<String>,
 }
 
-impl Records {
-    pub fn new(templates: &[Template], unless: &[Variable], captures: &Captures<'_>, query: &str) -> Records {
-        let mut records = Records::default();
+impl PendingRecords {
+    pub fn new(
+        templates: &[Template],
+        unless: &[Variable],
+        captures: &Captures<'_>,
+        query: &str,
+    ) -> PendingRecords {
+        let mut records = PendingRecords::default();
         if unless.iter().any(|variable| variable.find(captures, query).is_some()) {
-            return Records { are_unknown: true, ..records };
+            return PendingRecords { are_unknown: true, ..records };
         }
         for template in templates {
             match template.variable() {
@@ -60,7 +65,7 @@ impl Records {
 
     /// Combines the records of a user's route (`self`) with those of the built-in route for the vendor (`base`). The user's ids
     /// apply, but so does the built-in `record_unless`, because a user's route does not change what the vendor's ids mean.
-    pub fn with_defaults_from(mut self, base: Records) -> Records {
+    pub fn with_defaults_from(mut self, base: PendingRecords) -> PendingRecords {
         if base.are_unknown {
             return base;
         }

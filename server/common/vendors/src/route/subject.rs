@@ -18,17 +18,17 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// What is known of a subject before the body is read.
 #[derive(Clone, Debug)]
-pub(super) struct Subject {
+pub(super) struct PendingSubject {
     /// The templates that need the body, and come before `fallback` in the route.
     in_body: Vec<Template>,
     /// The first subject from the URL or from a constant template. It applies if the body gives no subject.
     fallback: Option<String>,
 }
 
-impl Subject {
+impl PendingSubject {
     /// Goes through the templates until one gives a subject without the body, and keeps the body templates that come before it.
-    pub fn new(templates: &[Template], captures: &Captures<'_>, query: &str) -> Subject {
-        let mut subject = Subject { in_body: Vec::new(), fallback: None };
+    pub fn new(templates: &[Template], captures: &Captures<'_>, query: &str) -> PendingSubject {
+        let mut subject = PendingSubject { in_body: Vec::new(), fallback: None };
         for template in templates {
             match template.variable() {
                 Some(Variable::Body(_)) => subject.in_body.push(template.clone()),

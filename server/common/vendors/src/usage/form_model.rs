@@ -1,6 +1,6 @@
 //! Finds the name of the LLM model in a streaming `multipart/form-data` body, such as an upload of audio to transcribe.
 
-use super::RequestForm;
+use super::form::RequestForm;
 
 /// A longer line is part of a file, and only its start is kept.
 const LINE_BYTES_MAX: usize = 200;

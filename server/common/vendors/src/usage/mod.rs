@@ -1,44 +1,22 @@
 //! LLM tokens: how a vendor reports them, and how large a prompt is before it is sent.
 
 mod family;
+mod form;
 mod form_model;
 mod prompt;
+mod prompt_reader;
 
 use serde_json::{Map, Value};
 
+use self::prompt::TEXT_BYTES_PER_TOKEN;
 pub use self::{
     family::{FamilyRule, ModelPattern, NO_FAMILY, family_of},
+    form::{RequestForm, UsageForm},
     form_model::FormModel,
-    prompt::{Inputs, Prompt, PromptReader, RequestForm},
+    prompt::{Inputs, Prompt},
+    prompt_reader::PromptReader,
 };
 use crate::json::{self, Pointer};
-
-/// The usual size of a token of English text.
-const TEXT_BYTES_PER_TOKEN: u64 = 4;
-
-/// How a vendor's responses report LLM tokens: the `[usage]` table of its preset.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UsageForm {
-    /// The objects with the counts, in a response or an event.
-    pub at: Vec<Pointer>,
-    /// The object in an early event of a stream that states the input, but not yet the output.
-    pub start_at: Option<Pointer>,
-    /// The fields to add up for the input tokens, as alternatives. `[["a", "b"], ["c"]]` means a + b if the response has either
-    /// field, and otherwise c.
-    pub input: Vec<Vec<String>>,
-    /// Like `input`, for the output.
-    pub output: Vec<Vec<String>>,
-    /// The field with the total. Any excess over the input and the output counts as output.
-    pub total: Option<String>,
-    /// The field that lists the counts of each step of the call.
-    pub steps: Option<String>,
-    /// The positions of the response's id.
-    pub id_at: Vec<Pointer>,
-    /// The positions of the model's text in a stream's event. The output is estimated from this text if the stream has no counts.
-    pub text_at: Vec<Pointer>,
-    /// How to estimate a request.
-    pub request: RequestForm,
-}
 
 /// The LLM tokens of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,13 +40,6 @@ pub struct Tally {
     text_events: u64,
     /// The id of the response.
     pub id: Option<String>,
-}
-
-impl UsageForm {
-    /// The positions of all values that a [`Tally`] reads.
-    pub fn pointers(&self) -> impl Iterator<Item = &Pointer> {
-        self.at.iter().chain(&self.start_at).chain(&self.id_at).chain(&self.text_at)
-    }
 }
 
 impl Tally {

@@ -7,9 +7,8 @@ use memchr::memmem;
 use serde_json::Value;
 
 use super::{
-    Records,
     envelope::{self, Envelope},
-    records::is_server_error,
+    record_counts::{Records, is_server_error},
     wording::error_texts,
 };
 use crate::json;

@@ -2,70 +2,39 @@
 //!
 //! [`judge`] is the only place that decides this. The node, the clients, direct calls and deferred calls act on its [`Verdict`].
 //!
-//! It works in three stages. A `Report` holds what the rules have found in a response, such as a rate limit error (a "refusal").
-//! The `Verdict` is the conclusion from that. A `Judgement` bundles the two for the caller.
+//! It applies the rules to get a `Report`, derives the verdict on the whole response, and then corrects that for single records. For
+//! example, a 200 to a write starts as a success, and becomes [`Performed::Partly`] if its body rejects 2 of 10 records.
 //!
 //! Explicit rules take precedence over defaults. A route's error rules come first, then the preset's rules, and then the
-//! defaults: the meaning of the status, of a [`redirect`], and of the fields in which many APIs report errors ([`envelope`],
+//! defaults: the meaning of the status, of a [`redirect`], and of the fields in which many APIs report errors ([`hidden_error`],
 //! [`stated_limit`], [`default_records`]). A success that only looks like an error keeps its verdict, and gets a [`warning()`].
 //!
 //! **Invariant:** [`Performed::No`] allows a write to be sent again, so the function chooses it only if the response shows it.
 
+mod conclusion;
 mod default_records;
 mod envelope;
+mod hidden_error;
+mod record_counts;
 mod records;
 mod redirect;
+mod rejection_rule;
+mod request;
 mod stated_limit;
 mod warning;
 mod wording;
 
 use jiff::Timestamp;
-use tollgate_proto::v1::{self, Retry};
 
 pub use self::{
-    records::{Records, RejectionRule, RejectionTest},
+    conclusion::{Cause, Performed, Verdict},
+    record_counts::Records,
+    rejection_rule::{RejectionRule, RejectionTest},
+    request::Request,
     warning::warning,
 };
 pub(crate) use self::{redirect::leads_to_login, wording::error_texts};
-use crate::{Blame, ErrorPattern, Profile, Report, VendorResponse, preset::Preset, route::Settings};
-
-/// Whether the vendor performed a call, and why the call did not succeed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verdict {
-    /// Whether the vendor performed the call.
-    pub performed: Performed,
-    /// Why the call did not succeed.
-    pub cause: Cause,
-}
-
-/// Whether the vendor performed a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Performed {
-    /// The call had no effect.
-    No,
-    /// The vendor performed all of the call.
-    Yes,
-    /// The vendor performed a part of the call, such as some records of a batch.
-    Partly,
-    /// The vendor may have performed the call.
-    Unknown,
-}
-
-/// Why a call did not succeed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
-    /// The response shows no failure.
-    #[default]
-    None,
-    /// A limit of the vendor.
-    Limit,
-    /// The credential has expired, lacks a permission, or its account has no credit.
-    Credential,
-    /// The call itself is wrong.
-    Call,
-    /// The vendor or the network has failed.
-    Vendor,
-}
+use crate::{Blame, ErrorPattern, Report, VendorResponse, preset::Preset};
 
 /// An estimate of how many other calls a failure of the credential or the vendor would affect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,23 +45,6 @@ pub enum Reach {
     ProbablyAll,
     /// The failure cannot depend on the call: there is no connection, or no credit.
     All,
-}
-
-/// What is known about a call before its response.
-#[derive(Clone, Copy)]
-pub struct Request<'a> {
-    /// The vendor's preset.
-    pub preset: Option<&'a Preset>,
-    /// The settings of the call's route.
-    pub route: &'a Settings,
-    /// The host that was called. Empty if it is not known.
-    pub host: &'a str,
-    /// The path that was called. Empty if it is not known.
-    pub path: &'a str,
-    /// False only if the call is known to change nothing.
-    pub may_write: bool,
-    /// The call is a DELETE, and the vendor may have performed an earlier try of it.
-    pub may_have_deleted: bool,
 }
 
 /// What a caller has observed of one attempt.
@@ -220,7 +172,7 @@ impl Judgement {
             return;
         }
         let profile = request.profile();
-        if stated_limit::is_in(profile, head, body) {
+        if stated_limit::shows_refusal(profile, head, body) {
             // Read the response again as a refusal, to learn its wait. `ANY_REFUSAL` is only a stand-in for a rule, so mark the
             // result as inferred.
             self.report = profile.read_with_body(head, body, Some(&ANY_REFUSAL), received_at);
@@ -247,81 +199,6 @@ impl Judgement {
             // A read has no effect, but it may have been paid for.
             self.verdict.performed = if request.may_write { Performed::Partly } else { Performed::Unknown };
         }
-    }
-}
-
-impl<'a> Request<'a> {
-    /// A request for which only the preset and the route settings are known, as on a node. It is assumed to write.
-    pub fn to(preset: Option<&'a Preset>, route: &'a Settings) -> Request<'a> {
-        Request { preset, route, host: "", path: "", may_write: true, may_have_deleted: false }
-    }
-
-    fn profile(&self) -> &'a Profile {
-        self.preset.map_or(Profile::standard(), |preset| &preset.profile)
-    }
-}
-
-impl Verdict {
-    /// The verdict on a call that has succeeded.
-    pub const SUCCESS: Verdict = Verdict::new(Performed::Yes, Cause::None);
-    /// The verdict on a call that a limit has kept from having any effect.
-    pub const REFUSED: Verdict = Verdict::new(Performed::No, Cause::Limit);
-
-    /// A verdict from its two parts.
-    pub const fn new(performed: Performed, cause: Cause) -> Verdict {
-        Verdict { performed, cause }
-    }
-
-    /// Whether a later attempt with the same credential is safe, and can succeed.
-    pub fn retry(self) -> Retry {
-        match (self.performed, self.cause) {
-            (Performed::No, Cause::Limit | Cause::Vendor) => Retry::Yes,
-            (Performed::Unknown, Cause::Limit | Cause::Vendor) => Retry::IfIdempotent,
-            _ => Retry::No,
-        }
-    }
-
-    /// The names of `performed` and `cause`, as in the docs and in output.
-    pub fn names(self) -> (String, String) {
-        (format!("{:?}", self.performed).to_lowercase(), format!("{:?}", self.cause).to_lowercase())
-    }
-}
-
-impl From<Verdict> for v1::Verdict {
-    fn from(Verdict { performed, cause }: Verdict) -> v1::Verdict {
-        let performed = match performed {
-            Performed::No => v1::Performed::No,
-            Performed::Yes => v1::Performed::Yes,
-            Performed::Partly => v1::Performed::Partly,
-            Performed::Unknown => v1::Performed::Unknown,
-        };
-        let cause = match cause {
-            Cause::None => v1::Cause::None,
-            Cause::Limit => v1::Cause::Limit,
-            Cause::Credential => v1::Cause::Credential,
-            Cause::Call => v1::Cause::Call,
-            Cause::Vendor => v1::Cause::Vendor,
-        };
-        v1::Verdict { performed: performed.into(), cause: cause.into() }
-    }
-}
-
-impl From<v1::Verdict> for Verdict {
-    fn from(verdict: v1::Verdict) -> Verdict {
-        let performed = match verdict.performed() {
-            v1::Performed::No => Performed::No,
-            v1::Performed::Yes => Performed::Yes,
-            v1::Performed::Partly => Performed::Partly,
-            v1::Performed::Unspecified | v1::Performed::Unknown => Performed::Unknown,
-        };
-        let cause = match verdict.cause() {
-            v1::Cause::Unspecified | v1::Cause::None => Cause::None,
-            v1::Cause::Limit => Cause::Limit,
-            v1::Cause::Credential => Cause::Credential,
-            v1::Cause::Call => Cause::Call,
-            v1::Cause::Vendor => Cause::Vendor,
-        };
-        Verdict { performed, cause }
     }
 }
 
@@ -427,11 +304,11 @@ fn default_verdict(request: &Request<'_>, head: &VendorResponse<'_>, body: &[u8]
     let verdict = match head.status {
         status if request.route.success_status == Some(status) => Verdict::SUCCESS,
         100..300 if is_arbitrary_content(request) && !request.may_write => Verdict::SUCCESS,
-        100..300 => envelope::judge(request, head, body),
+        100..300 => hidden_error::judge(request, head, body),
         300..400 => redirect::judge(request, head),
         // Frameworks and gateways use the statuses above 417 for an expired session, a locked account or a blocked caller.
         401..=403 | 407 | 419 | 423 | 440 | 451 | 498 | 511 => not_performed(Cause::Credential),
-        400 if envelope::rejects_credential(head, body) => not_performed(Cause::Credential),
+        400 if hidden_error::rejects_credential(head, body) => not_performed(Cause::Credential),
         // A 429 that is not a rate limit may be about a lock, for example.
         408 | 421 | 425 | 429 => not_performed(Cause::Vendor),
         400..=499 | 501 | 505 => not_performed(Cause::Call),
@@ -457,5 +334,5 @@ fn shows_partial_execution(head: &VendorResponse<'_>, body: Option<&[u8]>, repor
     let is_batch = head.status >= 400 && head.has_media_type("multipart/");
     report.is_partial
         || is_batch
-        || body.is_some_and(|body| envelope::shows_partial_execution(head.status, body))
+        || body.is_some_and(|body| hidden_error::shows_partial_execution(head.status, body))
 }

@@ -3,7 +3,11 @@
 
 use http::{Uri, header::LOCATION};
 
-use super::{Cause, Performed, Request, Verdict, wording::lowercase_letters};
+use super::{
+    conclusion::{Cause, Performed, Verdict},
+    request::Request,
+    wording::lowercase_letters,
+};
 use crate::{VendorResponse, route::endpoint};
 
 /// Labels of the host, or segments of the path, of a login page.

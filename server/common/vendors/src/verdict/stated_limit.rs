@@ -79,7 +79,7 @@ const EXCEEDED: &[&str] = &["exceed", "exceeded", "exceeds", "exhausted", "hit",
 struct Message(String);
 
 /// Whether the response's error message says that a limit has refused the call. For a 403, the headers can say that too.
-pub(super) fn is_in(profile: &Profile, head: &VendorResponse<'_>, body: &[u8]) -> bool {
+pub(super) fn shows_refusal(profile: &Profile, head: &VendorResponse<'_>, body: &[u8]) -> bool {
     if head.status == 403 && headers_state_limit(profile, head) {
         return true;
     }

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use super::Cause;
+use super::conclusion::Cause;
 use crate::json;
 
 // Only the start of a text or a list is examined, which bounds the work for a huge error.

@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use http::Method;
 use serde_json::{Value, value::RawValue};
 
-pub(super) use self::read::require;
 pub use self::{read::rules, split::Part};
 use super::{
     Condition, PathPattern, Template, Variable,
@@ -41,11 +40,10 @@ pub struct MergeRule {
     paths: Vec<PathPattern>,
     only_if: Option<Condition>,
     /// The fields that a body may have. Empty: any.
-    fields: Vec<String>,
+    allowed_fields: Vec<String>,
     /// The batch call.
     pub into: Target,
-    /// The fields to add to each call's body, each as a position and a value. An example is the record's id from the path.
-    add: Vec<(Pointer, Template)>,
+    added_fields: Vec<AddedField>,
     keys: Vec<Key>,
     results: Results,
     /// The response statuses that mean that the vendor has written no record of the batch.
@@ -63,6 +61,13 @@ pub struct Target {
     list_at: Pointer,
     /// The most calls in one batch.
     pub most: usize,
+}
+
+/// A field that the rule adds to each call's body, such as the record's id from the path.
+#[derive(Clone, Debug)]
+struct AddedField {
+    at: Pointer,
+    value: Template,
 }
 
 /// A value that identifies a call, such as its record's id, so that the call can be found in the batch's response. It is unique
@@ -130,7 +135,9 @@ impl MergeRule {
         let captures = self.paths.iter().find_map(|pattern| pattern.captures(&segments))?;
         if let Some(condition) = &self.only_if {
             let tested_value = condition.value.find(&captures, NO_QUERY)?;
-            condition.accept(&tested_value)?;
+            if !condition.accepts(&tested_value) {
+                return None;
+            }
         }
 
         // A body that is not a JSON object is sent alone, so that the user sees the vendor's error.
@@ -171,11 +178,11 @@ impl MergeRule {
 
     /// Whether a merged call's body may have this field. It must not collide with a field that the rule adds.
     fn allows_field(&self, name: &String) -> bool {
-        let mut added_top_level_names = self.add.iter().map(|(pointer, _)| &pointer.names()[0]);
+        let mut added_top_level_names = self.added_fields.iter().map(|added| &added.at.names()[0]);
         if added_top_level_names.any(|added| added.eq_ignore_ascii_case(name)) {
             return false;
         }
-        self.fields.is_empty() || self.fields.contains(name)
+        self.allowed_fields.is_empty() || self.allowed_fields.contains(name)
     }
 
     /// An empty batch.
@@ -243,13 +250,13 @@ impl Batch<'_> {
     /// The JSON object for one call: the fields that the rule adds, and then the call's own fields.
     fn record(&self, item: &Item, place: usize) -> String {
         let mut added = Value::Object(serde_json::Map::new());
-        for (pointer, template) in &self.rule.add {
+        for AddedField { at, value } in &self.rule.added_fields {
             // Indexing creates the objects that are missing on the way.
             let mut target = &mut added;
-            for name in pointer.names() {
+            for name in at.names() {
                 target = &mut target[name];
             }
-            *target = item.fill(template, place).into();
+            *target = item.fill(value, place).into();
         }
 
         let mut fields = Vec::new();

@@ -2,11 +2,11 @@
 
 use tollgate_definitions::toml_reader::{Reader, Section};
 
-use super::{Key, MergeRule, PLACE, Results, Target};
+use super::{AddedField, Key, MergeRule, PLACE, Results, Target};
 use crate::{
     Pointer,
     route::{
-        Template, Variable, one_or_more,
+        Template, Variable,
         read::{KnownMethod, condition},
     },
 };
@@ -21,23 +21,14 @@ pub fn rules<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Vec<Mer
     sections.into_iter().filter_map(|section| read_rule(reader, section)).collect()
 }
 
-/// Reports an error to `reader` for each of `keys` that the section lacks.
-pub fn require<'i>(reader: &mut Reader<'i>, section: &Section<'_, 'i>, keys: &[&str]) {
-    for key in keys {
-        if !section.has(key) {
-            reader.reject(section, key, "is required");
-        }
-    }
-}
-
 fn read_rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<MergeRule> {
-    require(reader, &section, &["method", "path", "into", "results"]);
+    reader.require(&section, &["method", "path", "into", "results"]);
     let method = reader.text::<KnownMethod>(&mut section, "method");
-    let paths = one_or_more(reader, &mut section, "path");
+    let paths = reader.one_or_more(&mut section, "path");
     let only_if = condition(reader, &mut section);
-    let fields = one_or_more(reader, &mut section, "fields");
+    let allowed_fields = reader.one_or_more(&mut section, "fields");
     let into = reader.section(&mut section, "into").and_then(|table| read_target(reader, table));
-    let add = reader
+    let added_fields = reader
         .sections(&mut section, "add")
         .into_iter()
         .filter_map(|table| read_addition(reader, table))
@@ -54,7 +45,8 @@ fn read_rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Optio
         reader.finish(section);
         return None;
     };
-    let rule = MergeRule { method, paths, only_if, fields, into, add, keys, results, rejects_all };
+    let rule =
+        MergeRule { method, paths, only_if, allowed_fields, into, added_fields, keys, results, rejects_all };
     for (key, problem) in problems(&rule) {
         reader.reject(&section, key, problem);
     }
@@ -64,7 +56,7 @@ fn read_rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Optio
 
 /// Reads `into`, which describes the batch call.
 fn read_target<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<Target> {
-    require(reader, &section, &["method", "path", "most"]);
+    reader.require(&section, &["method", "path", "most"]);
     let method = reader.text::<KnownMethod>(&mut section, "method");
     let path = read_target_path(reader, &mut section);
     let list_at = read_pointer(reader, &mut section, "list_at").unwrap_or_default();
@@ -89,17 +81,17 @@ fn read_target_path<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) 
 }
 
 /// Reads an entry of `add`: the position and the value of a field to add to each record.
-fn read_addition<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<(Pointer, Template)> {
-    require(reader, &section, &["at", "value"]);
+fn read_addition<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<AddedField> {
+    reader.require(&section, &["at", "value"]);
     let at = read_pointer(reader, &mut section, "at");
     let value = reader.text(&mut section, "value");
     reader.finish(section);
-    at.zip(value)
+    Some(AddedField { at: at?, value: value? })
 }
 
 /// Reads an entry of `key`: a value, such as an id, by which a call is found in the batch's response.
 fn read_key<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<Key> {
-    require(reader, &section, &["value"]);
+    reader.require(&section, &["value"]);
     let value = reader.text(&mut section, "value");
     let length = reader.integer(&mut section, "length");
     let at = read_pointer(reader, &mut section, "at");
@@ -110,7 +102,7 @@ fn read_key<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option
 
 /// Reads `results`, which describes how the batch's response is split into a response for each call.
 fn read_results<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<Results> {
-    require(reader, &section, &["status"]);
+    reader.require(&section, &["status"]);
     let at = read_pointer(reader, &mut section, "at").unwrap_or_default();
     let ok_at = read_pointer(reader, &mut section, "ok_at");
     let status = reader.integer(&mut section, "status");
@@ -160,7 +152,7 @@ fn variables(rule: &MergeRule) -> Vec<(&'static str, &Variable)> {
     for variable in rule.into.path.iter().filter_map(Template::variable) {
         variables.push(("into", variable));
     }
-    for variable in rule.add.iter().filter_map(|(_, value)| value.variable()) {
+    for variable in rule.added_fields.iter().filter_map(|added| added.value.variable()) {
         variables.push(("add", variable));
     }
     for key in &rule.keys {
@@ -174,9 +166,11 @@ fn variables(rule: &MergeRule) -> Vec<(&'static str, &Variable)> {
 
 /// Whether an entry of `add` is at the position of another entry, or inside it.
 fn additions_overlap(rule: &MergeRule) -> bool {
-    for (index, (pointer, _)) in rule.add.iter().enumerate() {
-        for (earlier, _) in &rule.add[..index] {
-            if pointer.names().starts_with(earlier.names()) || earlier.names().starts_with(pointer.names()) {
+    for (index, added) in rule.added_fields.iter().enumerate() {
+        for earlier in &rule.added_fields[..index] {
+            if added.at.names().starts_with(earlier.at.names())
+                || earlier.at.names().starts_with(added.at.names())
+            {
                 return true;
             }
         }

@@ -1,24 +1,22 @@
-//! Templates: what `preset = "salesforce:enterprise"` in a file refers to. A template is a definition on which a resource is
-//! based, and whose amounts may depend on parameters.
-//!
-//! These templates are vendor presets. They are unrelated to resource templates such as `hubspot/*`.
+//! What `preset = "salesforce:enterprise"` in a file refers to: one plan of a vendor's preset. The plan expands to the definition
+//! from which the resource starts. The crate `tollgate_vendors` has the presets, and implements these traits.
 
 use std::collections::BTreeMap;
 
 use tollgate_proto::v1;
 
-/// A collection of templates, to look up those that files name.
-pub trait Templates {
-    /// The template with this name.
+/// The presets that a file can name.
+pub trait PresetCatalog {
+    /// Finds a plan by a name such as `salesforce:enterprise`.
     ///
     /// # Errors
     ///
     /// Says which name is unknown, and what was probably meant.
-    fn template(&self, name: &str) -> Result<Box<dyn Template + '_>, String>;
+    fn find_plan(&self, name: &str) -> Result<Box<dyn PresetPlan + '_>, String>;
 }
 
-/// A definition on which resources are based.
-pub trait Template {
+/// One plan of a vendor's preset.
+pub trait PresetPlan {
     /// The parameters on which its amounts depend.
     fn parameters(&self) -> &[Parameter];
 
