@@ -44,6 +44,7 @@ pub use account::{
 };
 pub use call::{BEFORE_HEADER, LABEL_HEADER, STREAMS_HEADER, TAKES_HEADER};
 pub use ledger::{Call, Ledger, Verdict};
+pub use limit::Tightening;
 pub use mock_vendor::MockVendor;
 pub use profile::{Profile, Rules};
-pub use vendor::{Outage, Tightening};
+pub use vendor::Outage;

@@ -6,9 +6,10 @@ use tokio::{net::TcpListener, task::JoinHandle};
 
 use crate::{
     ledger::Ledger,
+    limit::Tightening,
     profile::Profile,
     serve,
-    vendor::{Outage, Tightening, Vendor},
+    vendor::{Outage, Vendor},
 };
 
 /// A vendor that listens on a port of this machine until this value is dropped.

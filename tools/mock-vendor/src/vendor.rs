@@ -16,7 +16,7 @@ use crate::{
     call::CallRequest,
     in_flight::InFlightCalls,
     ledger::{Call, Ledger, Verdict},
-    limit::Capacity,
+    limit::{Capacity, Tightening},
     profile::Profile,
 };
 
@@ -30,15 +30,6 @@ pub enum Outage {
     /// New connections are refused and open connections are closed. Accepted calls keep running. The ledger
     /// does not record refused connections.
     Refusing,
-}
-
-/// Limits that are lower than what is documented.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tightening {
-    /// The percentage of the documented limit to enforce. 100 restores it.
-    pub percent: u32,
-    /// Whether headers show the lower limit.
-    pub reported: bool,
 }
 
 /// The state that all connections share.
@@ -89,7 +80,7 @@ impl Vendor {
     }
 
     pub fn tighten(&self, tightening: Tightening) {
-        self.state.lock().account.tighten(tightening.percent, tightening.reported);
+        self.state.lock().account.tighten(tightening);
     }
 
     pub fn fail_for(&self, outage: Outage, span: Duration) {

@@ -12,7 +12,7 @@ use super::{Account, Refusal};
 use crate::{
     call::CallRequest,
     in_flight::InFlightCalls,
-    limit::{Capacity, FixedWindow},
+    limit::{Capacity, FixedWindow, Tightening},
 };
 
 /// The limits of each endpoint.
@@ -72,7 +72,8 @@ impl Apollo {
             self.amounts[index].map(|amount| FixedWindow::opened_by_first_call(amount, self.periods[index]))
         };
         let unused_windows = [window(0), window(1), window(2)];
-        ApolloAccount { unused_windows, endpoints: BTreeMap::new(), percent: 100, reported: false }
+        let tightening = Tightening { percent: 100, reported: false };
+        ApolloAccount { unused_windows, endpoints: BTreeMap::new(), tightening }
     }
 }
 
@@ -82,10 +83,8 @@ struct ApolloAccount {
     /// Copied for each endpoint at its first call.
     unused_windows: Windows,
     endpoints: BTreeMap<String, Windows>,
-    /// The percentage of the documented limits that is enforced.
-    percent: u32,
-    /// Whether the headers show the enforced limits instead of the documented ones.
-    reported: bool,
+    /// Applies to all endpoints, including those that have not been called yet.
+    tightening: Tightening,
 }
 
 impl ApolloAccount {
@@ -94,7 +93,7 @@ impl ApolloAccount {
         let windows =
             self.endpoints.entry(request.path.clone()).or_insert_with(|| self.unused_windows.clone());
         for window in windows.iter_mut().flatten() {
-            window.amount.tighten(self.percent, self.reported);
+            window.amount.tighten(self.tightening);
         }
         windows
     }
@@ -150,16 +149,15 @@ impl Account for ApolloAccount {
         1
     }
 
-    fn tighten(&mut self, percent: u32, reported: bool) {
-        self.percent = percent;
-        self.reported = reported;
+    fn tighten(&mut self, tightening: Tightening) {
+        self.tightening = tightening;
     }
 
     /// The capacity of one endpoint's shortest window.
     fn capacity(&self) -> Capacity {
         let shortest = self.unused_windows.iter().flatten().next().cloned();
         shortest.map_or(Capacity::Calls(usize::MAX), |mut window| {
-            window.amount.tighten(self.percent, self.reported);
+            window.amount.tighten(self.tightening);
             window.capacity()
         })
     }

@@ -12,7 +12,7 @@ use super::{Account, Refusal};
 use crate::{
     call::CallRequest,
     in_flight::InFlightCalls,
-    limit::{Capacity, FixedWindow, RollingWindow},
+    limit::{Capacity, FixedWindow, RollingWindow, Tightening},
 };
 
 /// The limits of a private app.
@@ -119,8 +119,8 @@ impl Account for HubSpotAccount {
         1
     }
 
-    fn tighten(&mut self, percent: u32, reported: bool) {
-        self.burst.amount.tighten(percent, reported);
+    fn tighten(&mut self, tightening: Tightening) {
+        self.burst.amount.tighten(tightening);
     }
 
     fn capacity(&self) -> Capacity {

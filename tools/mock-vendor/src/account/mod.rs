@@ -10,7 +10,11 @@ use http::StatusCode;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::{call::CallRequest, in_flight::InFlightCalls, limit::Capacity};
+use crate::{
+    call::CallRequest,
+    in_flight::InFlightCalls,
+    limit::{Capacity, Tightening},
+};
 
 /// The state of one customer's account with a vendor.
 pub trait Account: Send {
@@ -28,8 +32,8 @@ pub trait Account: Send {
     /// The cost of a call.
     fn cost(&self, request: &CallRequest) -> u64;
 
-    /// Enforces `percent` of the documented limit. Headers show the new limit if `reported` is set.
-    fn tighten(&mut self, percent: u32, reported: bool);
+    /// Enforces a lower limit than is documented. Replaces any earlier tightening.
+    fn tighten(&mut self, tightening: Tightening);
 
     /// The maximum throughput.
     fn capacity(&self) -> Capacity;

@@ -10,7 +10,7 @@ use super::{Account, Refusal};
 use crate::{
     call::CallRequest,
     in_flight::InFlightCalls,
-    limit::{Capacity, RollingWindow},
+    limit::{Capacity, RollingWindow, Tightening},
 };
 
 /// The limits of an organisation.
@@ -91,8 +91,8 @@ impl Account for SalesforceAccount {
     }
 
     /// Salesforce has no header for concurrency, so the change is never reported.
-    fn tighten(&mut self, percent: u32, _: bool) {
-        self.long_calls = (self.documented_long_calls * percent as usize / 100).max(1);
+    fn tighten(&mut self, tightening: Tightening) {
+        self.long_calls = (self.documented_long_calls * tightening.percent as usize / 100).max(1);
     }
 
     fn capacity(&self) -> Capacity {

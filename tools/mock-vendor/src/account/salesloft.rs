@@ -10,7 +10,7 @@ use super::{Account, Refusal};
 use crate::{
     call::CallRequest,
     in_flight::InFlightCalls,
-    limit::{Capacity, RollingWindow},
+    limit::{Capacity, RollingWindow, Tightening},
 };
 
 /// The limit of a team.
@@ -72,8 +72,8 @@ impl Account for SalesloftAccount {
         cost(request.page)
     }
 
-    fn tighten(&mut self, percent: u32, reported: bool) {
-        self.minute.amount.tighten(percent, reported);
+    fn tighten(&mut self, tightening: Tightening) {
+        self.minute.amount.tighten(tightening);
     }
 
     fn capacity(&self) -> Capacity {

@@ -10,7 +10,7 @@ use super::{Account, Refusal};
 use crate::{
     call::CallRequest,
     in_flight::InFlightCalls,
-    limit::{Amount, Capacity},
+    limit::{Amount, Capacity, Tightening},
 };
 
 /// The limit of an app in one shop.
@@ -79,8 +79,8 @@ impl Account for ShopifyAccount {
         1
     }
 
-    fn tighten(&mut self, percent: u32, reported: bool) {
-        self.leak.tighten(percent, reported);
+    fn tighten(&mut self, tightening: Tightening) {
+        self.leak.tighten(tightening);
     }
 
     fn capacity(&self) -> Capacity {

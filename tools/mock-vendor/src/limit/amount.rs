@@ -1,5 +1,14 @@
 //! The documented and the enforced amount of a limit.
 
+/// Limits that are lower than what is documented.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tightening {
+    /// The percentage of the documented limit to enforce. 100 restores it.
+    pub percent: u32,
+    /// Whether headers show the lower limit.
+    pub reported: bool,
+}
+
 /// An amount that the vendor can lower, with or without reporting it.
 #[derive(Clone, Copy, Debug)]
 pub struct Amount {
@@ -23,9 +32,9 @@ impl Amount {
         if self.reported { self.enforced } else { self.documented }
     }
 
-    /// Enforces `percent` of the documented amount, but at least 1. Headers show it if `reported` is set.
-    pub fn tighten(&mut self, percent: u32, reported: bool) {
-        self.enforced = (self.documented * u64::from(percent) / 100).max(1);
-        self.reported = reported;
+    /// Enforces a percentage of the documented amount, but at least 1.
+    pub fn tighten(&mut self, tightening: Tightening) {
+        self.enforced = (self.documented * u64::from(tightening.percent) / 100).max(1);
+        self.reported = tightening.reported;
     }
 }

@@ -14,51 +14,63 @@ pub struct FixedWindow {
     /// When the current window ends. `None` while no window is open, so that the next call opens one.
     ends: Option<Instant>,
     used: u64,
-    opens_with_first_call: bool,
+    opening: Opening,
+}
+
+/// When the next window opens.
+#[derive(Clone, Copy, Debug)]
+enum Opening {
+    AtFirstCall,
+    AtEndOfPrevious,
 }
 
 impl FixedWindow {
     /// A window opens with the first call after the last one has ended.
     pub fn opened_by_first_call(amount: u64, period: Duration) -> FixedWindow {
         let amount = Amount::documented(amount);
-        FixedWindow { amount, period, ends: None, used: 0, opens_with_first_call: true }
+        FixedWindow { amount, period, ends: None, used: 0, opening: Opening::AtFirstCall }
     }
 
     /// Windows without gaps, one of which ends at this moment.
     pub fn ending_at(end: Instant, amount: u64, period: Duration) -> FixedWindow {
         FixedWindow {
             ends: Some(end),
-            opens_with_first_call: false,
+            opening: Opening::AtEndOfPrevious,
             ..FixedWindow::opened_by_first_call(amount, period)
         }
     }
 
     pub fn has_room(&mut self, now: Instant, cost: u64) -> bool {
-        self.used(now) + cost <= self.amount.enforced()
+        self.advance_to(now);
+        self.used + cost <= self.amount.enforced()
     }
 
     pub fn spend(&mut self, now: Instant, cost: u64) {
-        self.used = self.used(now) + cost;
+        self.advance_to(now);
+        self.used += cost;
         self.ends.get_or_insert(now + self.period);
     }
 
-    /// Returns the usage of the current window. First resets the count if the previous window has ended.
-    pub fn used(&mut self, now: Instant) -> u64 {
-        if let Some(end) = self.ends
-            && end <= now
-        {
-            self.used = 0;
-            self.ends = (!self.opens_with_first_call).then(|| {
-                let skipped_windows = now.duration_since(end).as_nanos() / self.period.as_nanos();
-                end + self.period * (skipped_windows as u32 + 1)
-            });
+    /// Resets the count if the current window has ended.
+    fn advance_to(&mut self, now: Instant) {
+        let Some(end) = self.ends else { return };
+        if now < end {
+            return;
         }
-        self.used
+        self.used = 0;
+        self.ends = match self.opening {
+            Opening::AtFirstCall => None,
+            Opening::AtEndOfPrevious => {
+                let skipped_windows = now.duration_since(end).as_nanos() / self.period.as_nanos();
+                Some(end + self.period * (skipped_windows as u32 + 1))
+            }
+        };
     }
 
     /// The remaining amount that headers report.
     pub fn remaining(&mut self, now: Instant) -> u64 {
-        self.amount.advertised().saturating_sub(self.used(now))
+        self.advance_to(now);
+        self.amount.advertised().saturating_sub(self.used)
     }
 
     /// The time until the window resets.

@@ -5,7 +5,7 @@ mod capacity;
 mod fixed;
 mod rolling;
 
-pub use amount::Amount;
+pub use amount::{Amount, Tightening};
 pub use capacity::Capacity;
 pub use fixed::FixedWindow;
 pub use rolling::RollingWindow;

@@ -55,6 +55,7 @@ impl RollingWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limit::Tightening;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -77,7 +78,7 @@ mod tests {
         let now = Instant::now();
         for (reported, remaining) in [(false, 100), (true, 60)] {
             let mut window = RollingWindow::new(100, SECOND);
-            window.amount.tighten(60, reported);
+            window.amount.tighten(Tightening { percent: 60, reported });
             assert!(window.has_room(now, 60) && !window.has_room(now, 61));
             assert_eq!(window.remaining(now), remaining);
         }
