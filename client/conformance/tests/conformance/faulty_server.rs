@@ -52,26 +52,43 @@ impl FaultyServer {
     }
 }
 
+enum Page {
+    GatewayTimeout,
+    Endless,
+    Dropping,
+}
+
 /// Serves one request. Write errors are ignored, because a client may hang up at any time.
 async fn respond(mut connection: TcpStream, calls: Arc<AtomicUsize>) {
-    let mut lines = BufReader::new(&mut connection).lines();
-    let mut is_endless = false;
-    let mut is_dropping = false;
-    while let Ok(Some(line)) = lines.next_line().await {
-        is_endless |= line.starts_with("GET /endless ");
-        is_dropping |= line.contains(" /dropping ");
-        let is_end_of_headers = line.is_empty();
-        if is_end_of_headers && is_endless {
+    let Some(page) = read_request(&mut connection).await else { return };
+    match page {
+        Page::GatewayTimeout => {
+            calls.fetch_add(1, Ordering::Relaxed);
+            let _ = connection.write_all(GATEWAY_TIMEOUT_RESPONSE).await;
+        }
+        Page::Endless => {
             let _ = connection.write_all(ENDLESS_RESPONSE_HEAD).await;
             let _ = copy(&mut repeat(b' '), &mut connection).await;
-            return;
         }
-        if is_end_of_headers {
+        Page::Dropping => {
             calls.fetch_add(1, Ordering::Relaxed);
-            if !is_dropping {
-                let _ = connection.write_all(GATEWAY_TIMEOUT_RESPONSE).await;
-            }
-            return;
         }
     }
+}
+
+/// Reads up to the end of the headers, and returns the requested page. Returns `None` if the client hangs up first.
+async fn read_request(connection: &mut TcpStream) -> Option<Page> {
+    let mut lines = BufReader::new(connection).lines();
+    let mut page = Page::GatewayTimeout;
+    while let Ok(Some(line)) = lines.next_line().await {
+        if line.is_empty() {
+            return Some(page);
+        }
+        if line.starts_with("GET /endless ") {
+            page = Page::Endless;
+        } else if line.contains(" /dropping ") {
+            page = Page::Dropping;
+        }
+    }
+    None
 }

@@ -67,46 +67,41 @@ impl Observations {
             return failures;
         }
 
-        let mut check = |holds: bool, failure: String| {
-            if !holds {
-                failures.push(failure)
-            }
-        };
-
         let refused = self.ledger.refused().count();
         let vendor_has_unknown_limit = scenario.vendor_per_second.is_some();
-        check(
-            refused == 0 || vendor_has_unknown_limit,
-            format!("the vendor refused {:?}", self.ledger.refused_by_limit()),
-        );
+        if refused > 0 && !vendor_has_unknown_limit {
+            failures.push(format!("the vendor refused {:?}", self.ledger.refused_by_limit()));
+        }
         let duplicates = self.ledger.made_twice();
-        check(
-            duplicates.is_empty(),
-            format!("calls that must not be repeated were made twice: {duplicates:?}"),
-        );
-        if let Some(expected) = &scenario.expect.ended {
-            check(outcomes == *expected, format!("commands must end as {expected:?}"));
+        if !duplicates.is_empty() {
+            failures.push(format!("calls that must not be repeated were made twice: {duplicates:?}"));
         }
-        if let Some(expected) = scenario.expect.calls {
-            let calls = self.ledger.calls.len() - refused;
-            check(calls == expected, format!("{expected} calls must reach the vendor"));
+
+        if let Some(expected) = &scenario.expect.ended
+            && outcomes != *expected
+        {
+            failures.push(format!("commands must end as {expected:?}"));
         }
-        if let Some(expected) = scenario.expect.bad_page_calls {
-            let calls = self.bad_page_calls;
-            check(calls == expected, format!("{expected} calls must reach the bad page, not {calls}"));
+        if let Some(expected) = scenario.expect.calls
+            && self.ledger.calls.len() - refused != expected
+        {
+            failures.push(format!("{expected} calls must reach the vendor"));
         }
-        if let Some(max_sockets) = scenario.expect.sockets {
-            check(
-                self.sockets_max <= max_sockets,
-                format!("no process may open more than {max_sockets} sockets"),
-            );
+        if let Some(expected) = scenario.expect.bad_page_calls
+            && self.bad_page_calls != expected
+        {
+            failures.push(format!("{expected} calls must reach the bad page, not {}", self.bad_page_calls));
+        }
+        if let Some(max_sockets) = scenario.expect.sockets
+            && self.sockets_max > max_sockets
+        {
+            failures.push(format!("no process may open more than {max_sockets} sockets"));
         }
 
         for secret in &self.secrets {
-            check(
-                !self.messages().any(|text| text.contains(secret)),
-                "a token appears in an error or in the log".to_owned(),
-            );
+            if self.messages().any(|text| text.contains(secret)) {
+                failures.push("a token appears in an error or in the log".to_owned());
+            }
         }
         for step in &self.steps {
             failures.extend(self.check_step(step));

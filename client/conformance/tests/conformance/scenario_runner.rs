@@ -61,6 +61,17 @@ impl<'a> ScenarioRunner<'a> {
         }
     }
 
+    /// Runs all steps. At the end no slot may be held, unless the last step says how many are.
+    pub async fn run_steps(&mut self, steps: Vec<Step>) {
+        let keeps_slots = matches!(steps.last(), Some(Step::AssertSlotsHeld { .. }));
+        for step in steps {
+            self.run_step(step).await;
+        }
+        if !keeps_slots {
+            self.wait_until_no_slot_is_held(TIMEOUT).await;
+        }
+    }
+
     async fn run_step(&mut self, step: Step) {
         match step {
             Step::SendCommands {
@@ -90,18 +101,8 @@ impl<'a> ScenarioRunner<'a> {
                     adapter.collect_reports(except, &mut self.observations.reports).await;
                 }
             }
-            Step::AwaitVendorCalls { calls } => {
-                wait_until("the vendor is called", TIMEOUT, async || {
-                    self.vendor.ledger().calls.len() >= calls
-                })
-                .await;
-            }
-            Step::AwaitQueuedRequests { requests } => {
-                wait_until("the permit requests are queued", TIMEOUT, async || {
-                    self.usage().await.waiting >= requests
-                })
-                .await;
-            }
+            Step::AwaitVendorCalls { calls } => self.wait_for_vendor_calls(calls).await,
+            Step::AwaitQueuedRequests { requests } => self.wait_for_queued_requests(requests).await,
             Step::KillLeader => self.cluster.kill_leader().await,
             Step::RestartNode => self.cluster.restart_killed().await,
             Step::KillProcess { process } => {
@@ -118,47 +119,16 @@ impl<'a> ScenarioRunner<'a> {
             }
             Step::SuspendProcess { process } => self.adapter(process).suspend(),
             Step::ResumeProcess { process } => self.adapter(process).resume(),
-            Step::Outage { kind, span_ms } => {
-                let kind = match kind {
-                    tollgate_conformance::Outage::Failing => Outage::Failing,
-                    tollgate_conformance::Outage::Hanging => Outage::Hanging,
-                    tollgate_conformance::Outage::Refusing => Outage::Refusing,
-                };
-                self.vendor.fail_for(kind, Duration::from_millis(span_ms));
-            }
-            Step::TakeSlots { subject } => {
-                for _ in 0..self.slots {
-                    let request = self.client.acquire(&self.resource).lease(TIMEOUT).wait_up_to(TIMEOUT);
-                    self.own_permits.push(request.subject(&subject).await.unwrap());
-                }
-            }
-            Step::FreeSlots => {
-                for permit in self.own_permits.drain(..) {
-                    permit.release().outcome(Outcome::NotSent).await.unwrap();
-                }
-            }
-            Step::EndPermits => {
-                for held in self.usage().await.held {
-                    self.client.release(held.permit_id).send().await.unwrap();
-                }
-            }
+            Step::Outage { kind, span_ms } => self.start_outage(kind, span_ms),
+            Step::TakeSlots { subject } => self.take_all_slots(&subject).await,
+            Step::FreeSlots => self.release_own_permits().await,
+            Step::EndPermits => self.end_all_permits().await,
             Step::AssertSlotsHeld { slots } => {
                 assert_eq!(self.usage().await.held.len(), slots, "the number of held slots")
             }
             Step::AwaitNoSlotsHeld { within_ms } => {
                 self.wait_until_no_slot_is_held(Duration::from_millis(within_ms)).await
             }
-        }
-    }
-
-    /// Runs all steps. At the end no slot may be held, unless the last step says how many are.
-    pub async fn run_steps(&mut self, steps: Vec<Step>) {
-        let keeps_slots = matches!(steps.last(), Some(Step::AssertSlotsHeld { .. }));
-        for step in steps {
-            self.run_step(step).await;
-        }
-        if !keeps_slots {
-            self.wait_until_no_slot_is_held(TIMEOUT).await;
         }
     }
 
@@ -227,6 +197,46 @@ impl<'a> ScenarioRunner<'a> {
             "{dropping_page}" => *url = json!(self.faulty_server.dropping_url),
             path if path.starts_with('/') => *url = json!(self.vendor.url() + path),
             _ => {}
+        }
+    }
+
+    async fn wait_for_vendor_calls(&self, calls: usize) {
+        wait_until("the vendor is called", TIMEOUT, async || self.vendor.ledger().calls.len() >= calls).await;
+    }
+
+    async fn wait_for_queued_requests(&self, requests: u64) {
+        wait_until("the permit requests are queued", TIMEOUT, async || {
+            self.usage().await.waiting >= requests
+        })
+        .await;
+    }
+
+    fn start_outage(&self, kind: tollgate_conformance::Outage, span_ms: u64) {
+        let kind = match kind {
+            tollgate_conformance::Outage::Failing => Outage::Failing,
+            tollgate_conformance::Outage::Hanging => Outage::Hanging,
+            tollgate_conformance::Outage::Refusing => Outage::Refusing,
+        };
+        self.vendor.fail_for(kind, Duration::from_millis(span_ms));
+    }
+
+    async fn take_all_slots(&mut self, subject: &str) {
+        for _ in 0..self.slots {
+            let request = self.client.acquire(&self.resource).lease(TIMEOUT).wait_up_to(TIMEOUT);
+            self.own_permits.push(request.subject(subject).await.unwrap());
+        }
+    }
+
+    async fn release_own_permits(&mut self) {
+        for permit in self.own_permits.drain(..) {
+            permit.release().outcome(Outcome::NotSent).await.unwrap();
+        }
+    }
+
+    /// Ends the permits of all clients, as an operator can.
+    async fn end_all_permits(&self) {
+        for held in self.usage().await.held {
+            self.client.release(held.permit_id).send().await.unwrap();
         }
     }
 
