@@ -4,7 +4,7 @@ use rand::RngExt;
 use tollgate_replica::members::NodeId;
 
 use super::{
-    FaultContext, FaultOutcome,
+    context::{FaultContext, FaultOutcome},
     processes::{kill_together, launch},
 };
 use crate::torture::cluster::{FAKE_CLOCK_HOST, WallClock};
@@ -15,8 +15,9 @@ const NO_OFFSET: i64 = 0;
 
 /// Shifts the wall clock while the cluster runs, and then resets it.
 pub async fn jump(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let (victim, clock) = match node_with_fake_clock(context)? {
-        Ok(found) => found,
+    let victim = node_with_fake_clock(context)?;
+    let clock = match adjustable_clock(context, victim) {
+        Ok(clock) => clock,
         Err(reason) => return Ok(FaultOutcome::Skipped(reason)),
     };
     set(&clock, an_hour_ahead_or_behind(context))?;
@@ -30,8 +31,9 @@ pub async fn jump(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String
 ///
 /// Only wall clocks can measure such an outage, so the two correct clocks must outvote the wrong clock.
 pub async fn jump_in_outage(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let (victim, clock) = match node_with_fake_clock(context)? {
-        Ok(found) => found,
+    let victim = node_with_fake_clock(context)?;
+    let clock = match adjustable_clock(context, victim) {
+        Ok(clock) => clock,
         Err(reason) => return Ok(FaultOutcome::Skipped(reason)),
     };
     for offset_s in [an_hour_ahead_or_behind(context), NO_OFFSET] {
@@ -46,18 +48,18 @@ pub async fn jump_in_outage(context: &mut FaultContext<'_>) -> Result<FaultOutco
     Ok(FaultOutcome::Completed)
 }
 
-/// Returns the node with the adjustable clock, and that clock. The outer error fails the test. The inner error only skips
-/// the fault, because libfaketime does not work here.
-fn node_with_fake_clock(
-    context: &mut FaultContext<'_>,
-) -> Result<Result<(NodeId, WallClock), String>, String> {
-    let victim = context.cluster.node_on_host(FAKE_CLOCK_HOST).ok_or("no node has the fake clock")?;
-    let pid = context.cluster.process(victim).pid();
-    Ok(match &context.cluster.wall_clock {
-        Ok(clock) if clock.is_loaded_by(pid) => Ok((victim, clock.clone())),
-        Ok(_) => Err("nodes do not load libfaketime".to_owned()),
-        Err(reason) => Err(reason.clone()),
-    })
+fn node_with_fake_clock(context: &FaultContext<'_>) -> Result<NodeId, &'static str> {
+    context.cluster.node_on_host(FAKE_CLOCK_HOST).ok_or("no node has the fake clock")
+}
+
+/// Returns the node's wall clock, or the reason why this machine cannot adjust it.
+fn adjustable_clock(context: &mut FaultContext<'_>, node: NodeId) -> Result<WallClock, String> {
+    let pid = context.cluster.process(node).pid();
+    let clock = context.cluster.wall_clock.clone()?;
+    if !clock.is_loaded_by(pid) {
+        return Err("nodes do not load libfaketime".to_owned());
+    }
+    Ok(clock)
 }
 
 /// Tries to make the node with the wrong clock the leader. The transfer may fail if the node already leads or

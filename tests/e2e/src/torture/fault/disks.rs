@@ -1,20 +1,20 @@
-//! Faults that make a node's disk full, failing, slow, damaged or empty.
+//! Faults that make a node's disk full, failing, slow or empty.
 
 use std::{
     fs::{self, File},
     io::{self, ErrorKind, Write},
-    path::{Path, PathBuf},
-    process::{Command, ExitStatus, Stdio},
+    path::Path,
+    process::{Command, Stdio},
     time::Duration,
 };
 
 use nix::sys::signal::Signal;
-use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
+use rand::RngExt;
 use tokio::time::sleep;
 use tollgate_kit::Process;
 use tollgate_replica::members::NodeId;
 
-use super::{FaultContext, FaultOutcome};
+use super::context::{FaultContext, FaultOutcome};
 use crate::torture::{
     cluster::{self, SMALL_DISK_HOST, WAIT_TIMEOUT},
     tools,
@@ -23,9 +23,6 @@ use crate::torture::{
 /// The reason for skipping a fault. Also used if strace ends early, because attaching can take a while to
 /// fail.
 const CANNOT_ATTACH: &str = "strace may not attach to processes here";
-
-/// The size of the checksum that ends each write. It can contain zeros, which `tear` must not mistake for unused space.
-const CHECKSUM_BYTES: usize = 4;
 
 /// Fills the small disk for a few seconds.
 pub async fn fill(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
@@ -57,7 +54,7 @@ fn write_until_full(path: &Path) -> io::Result<()> {
 
 /// Makes fsync fail on a random node, checks that the node exits with an error, and restarts it.
 pub async fn fail_fsync(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let victim = random_node(context);
+    let victim = context.random_node();
     let mut strace = match intercept_fsync(context, victim, "error=EIO").await {
         Ok(strace) => strace,
         Err(reason) => return Ok(FaultOutcome::Skipped(reason)),
@@ -79,7 +76,7 @@ pub async fn fail_fsync(context: &mut FaultContext<'_>) -> Result<FaultOutcome, 
 
 /// Delays every fsync of a random node for a few seconds.
 pub async fn slow_fsync(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let victim = random_node(context);
+    let victim = context.random_node();
     let delay_micros = context.rng.random_range(20..500) * 1_000;
     let mut strace = match intercept_fsync(context, victim, &format!("delay_enter={delay_micros}")).await {
         Ok(strace) => strace,
@@ -119,109 +116,9 @@ async fn detach(strace: &mut Process) {
     strace.ends_within(Duration::from_secs(5)).await;
 }
 
-pub async fn damage_log(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let restart =
-        restart_with_damaged_file(context, "log", ".raftlog", |bytes, rng| flip_a_bit(bytes, rng)).await?;
-    replace_if_refused(context, restart).await
-}
-
-pub async fn damage_snapshot(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let restart =
-        restart_with_damaged_file(context, "snapshots", ".snapshot", |bytes, rng| flip_a_bit(bytes, rng))
-            .await?;
-    replace_if_refused(context, restart).await
-}
-
-/// Tears the last write of a log. Any crash can do that, so the node must recover by itself.
-pub async fn tear_log(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    match restart_with_damaged_file(context, "log", ".raftlog", tear).await? {
-        Restart::Refused(id, status) => {
-            Err(format!("node {id} refuses a log whose last write is torn: {status}"))
-        }
-        Restart::Recovered => Ok(FaultOutcome::Completed),
-        Restart::NothingToDamage(reason) => Ok(FaultOutcome::Skipped(reason)),
-    }
-}
-
-/// The result of restarting a node with a damaged file.
-enum Restart {
-    /// The node recovered fully.
-    Recovered,
-    /// The node refused to start.
-    Refused(NodeId, ExitStatus),
-    /// There was no file to damage, for this reason.
-    NothingToDamage(String),
-}
-
-/// Kills a random node, applies `corrupt` to the newest file with this `suffix` in its `subdirectory`, and restarts the node.
-async fn restart_with_damaged_file(
-    context: &mut FaultContext<'_>,
-    subdirectory: &str,
-    suffix: &str,
-    corrupt: fn(&mut Vec<u8>, &mut StdRng),
-) -> Result<Restart, String> {
-    let victim = random_node(context);
-    let directory = context.cluster.host_of(victim).directory.join(subdirectory);
-    context.cluster.process(victim).kill();
-    let mut files = files(&directory).map_err(|error| error.to_string())?;
-    files.retain(|path| {
-        path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.ends_with(suffix))
-    });
-    if let Some(newest) = files.iter().max() {
-        let mut bytes = fs::read(newest).map_err(|error| error.to_string())?;
-        corrupt(&mut bytes, context.rng);
-        fs::write(newest, bytes).map_err(|error| error.to_string())?;
-    }
-
-    context.cluster.launch(victim).map_err(|error| error.to_string())?;
-    if files.is_empty() {
-        return Ok(Restart::NothingToDamage(format!("nothing in {subdirectory} yet")));
-    }
-    // Wait until the cluster is healthy, or a node has exited.
-    let exited = context.cluster.wait_until_healthy_or_exit().await?;
-    Ok(exited.map_or(Restart::Recovered, |(id, status)| Restart::Refused(id, status)))
-}
-
-/// Replaces a node that refused to start, as `docs/operating/runbook.md` describes.
-async fn replace_if_refused(
-    context: &mut FaultContext<'_>,
-    restart: Restart,
-) -> Result<FaultOutcome, String> {
-    match restart {
-        Restart::Recovered => Ok(FaultOutcome::Completed),
-        Restart::NothingToDamage(reason) => Ok(FaultOutcome::Skipped(reason)),
-        Restart::Refused(id, _) => context.cluster.replace(id).await.map(|_| FaultOutcome::Completed),
-    }
-}
-
-fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
-}
-
-/// Flips a random bit in the written part of a file.
-fn flip_a_bit(bytes: &mut [u8], rng: &mut StdRng) {
-    let end = written_length(bytes).saturating_sub(1);
-    if let Some(byte) = bytes.get_mut(rng.random_range(0..=end)) {
-        *byte ^= 1 << rng.random_range(0..8);
-    }
-}
-
-/// Appends a partial write, as a power failure leaves it. Keeps all acknowledged bytes, including trailing
-/// zeros of a checksum.
-fn tear(bytes: &mut Vec<u8>, rng: &mut StdRng) {
-    let torn: Vec<u8> = (0..rng.random_range(1..200)).map(|_| rng.random()).collect();
-    bytes.truncate(written_length(bytes) + CHECKSUM_BYTES);
-    bytes.extend(torn);
-}
-
-/// The length without the trailing zeros of preallocated space.
-fn written_length(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
-}
-
 /// Empties a random node's disk, checks that the restarted node exits with an error, and replaces it.
 pub async fn wipe(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String> {
-    let victim = random_node(context);
+    let victim = context.random_node();
     context.cluster.process(victim).kill();
     cluster::wipe(&context.cluster.host_of(victim).directory).map_err(|error| error.to_string())?;
     context.cluster.launch(victim).map_err(|error| error.to_string())?;
@@ -234,8 +131,4 @@ pub async fn wipe(context: &mut FaultContext<'_>) -> Result<FaultOutcome, String
     sleep(Duration::from_millis(context.rng.random_range(0..1_000))).await;
     context.cluster.replace(victim).await?;
     Ok(FaultOutcome::Completed)
-}
-
-fn random_node(context: &mut FaultContext<'_>) -> NodeId {
-    *context.cluster.ids().choose(context.rng).expect("there are always nodes")
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{FaultContext, FaultOutcome};
+use super::context::{FaultContext, FaultOutcome};
 use crate::torture::{cluster::Cluster, host::HOSTS};
 
 /// Long enough for elections, and for leases to end.

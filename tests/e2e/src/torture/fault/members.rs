@@ -4,7 +4,7 @@ use rand::RngExt;
 use tokio::time::Instant;
 use tollgate_client::v1::TokenBucket;
 
-use super::{FaultContext, FaultOutcome};
+use super::context::{FaultContext, FaultOutcome};
 use crate::torture::{
     cluster::{Node, WAIT_TIMEOUT},
     host::HOSTS,

@@ -4,53 +4,15 @@
 //! checks that the cluster recovers.
 
 mod clocks;
+mod context;
+mod damage;
 mod disks;
 mod links;
 mod members;
 mod processes;
 pub mod upgrade;
 
-use std::time::Duration;
-
-use rand::{RngExt, rngs::StdRng};
-use tokio::time::sleep;
-
-use super::{cluster::Cluster, load::RecordingClient, recorder::Recorder};
-
-/// Everything that a fault needs in order to run.
-pub struct FaultContext<'a> {
-    /// The cluster under test.
-    pub cluster: &'a mut Cluster,
-    /// The clients' history, for measuring recovery.
-    pub recorder: &'a Recorder,
-    /// The client that changes definitions.
-    pub operator: &'a RecordingClient,
-    /// The source of random choices.
-    pub rng: &'a mut StdRng,
-}
-
-impl FaultContext<'_> {
-    /// Sleeps for a random time in this range.
-    async fn sleep_secs(&mut self, seconds: std::ops::Range<f64>) {
-        sleep(Duration::from_secs_f64(self.rng.random_range(seconds))).await;
-    }
-}
-
-/// The result of injecting a fault.
-#[derive(Debug, PartialEq, Eq)]
-pub enum FaultOutcome {
-    /// The fault ended, with nothing to measure.
-    Completed,
-    /// The leader was killed. Holds the time until a new request was granted.
-    LeaderKilled(Duration),
-    /// The leader was shut down gracefully. Holds the longest gap between grants.
-    LeaderTerminated(Duration),
-    /// All nodes were restarted in turn. Holds the number of operations that leader-following clients gave
-    /// up.
-    RollingRestart(u64),
-    /// This machine cannot inject the fault, for this reason.
-    Skipped(String),
-}
+pub use context::{FaultContext, FaultOutcome};
 
 /// Defines the enum `Fault` from rows of the form `Variant "name in reports" => function_that_injects_it;`.
 macro_rules! faults {
@@ -138,11 +100,11 @@ faults! {
     /// Every fsync of one node is slow.
     SlowFsync "fsync slow" => disks::slow_fsync;
     /// A bit of the log flips while a node is down. The node must recover fully or refuse to start.
-    DamageLog "log damaged" => disks::damage_log;
+    DamageLog "log damaged" => damage::damage_log;
     /// The last write of the log is torn.
-    TearLog "log torn" => disks::tear_log;
+    TearLog "log torn" => damage::tear_log;
     /// A bit of the snapshot flips.
-    DamageSnapshot "snapshot damaged" => disks::damage_snapshot;
+    DamageSnapshot "snapshot damaged" => damage::damage_snapshot;
     /// A node restarts with an empty disk. It must exit with an error, and is then replaced.
     WipeDisk "disk wiped" => disks::wipe;
 

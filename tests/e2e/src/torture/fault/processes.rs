@@ -4,7 +4,7 @@ use nix::sys::signal::Signal;
 use tokio::time::timeout;
 use tollgate_replica::members::NodeId;
 
-use super::{FaultContext, FaultOutcome};
+use super::context::{FaultContext, FaultOutcome};
 use crate::torture::cluster::WAIT_TIMEOUT;
 
 /// Kills the leader, measures the time until the next grant, and restarts the node.

@@ -12,7 +12,8 @@ use tollgate_limiter::LogVersion;
 use tollgate_replica::members::NodeId;
 
 use super::{
-    FaultContext, members,
+    context::FaultContext,
+    members,
     processes::{launch, terminate},
 };
 use crate::torture::{

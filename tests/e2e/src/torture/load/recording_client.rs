@@ -73,7 +73,28 @@ impl RecordingClient {
         let call = Call { max_wait, ..Call::new(Command::from(request.clone())) };
         let invocation = self.recorder.invoke(self.id, self.route, call);
 
-        // Translate the limiter's request into a request of the Rust client.
+        let builder = self.client_request(request, max_wait);
+        let result = match &self.stream {
+            Some(stream) => stream.acquire(builder).await,
+            None => builder.await,
+        };
+        let result = result.map(|permit| {
+            let grant = self.reconstruct_grant(permit, request, invocation);
+            match replays {
+                Replays::RecordAsNew => Grant { replayed: false, ..grant },
+                Replays::RecordAsReplays => grant,
+            }
+        });
+        let reply = match &result {
+            Ok(grant) => Reply::Command(Ok(CommandOutcome::Granted(grant.clone()))),
+            Err(error) => self.error_to_reply(invocation, error),
+        };
+        self.recorder.reply(invocation, reply);
+        result.ok()
+    }
+
+    /// Translates the limiter's request into a request of the Rust client.
+    fn client_request(&self, request: &Acquire, max_wait: Nanos) -> tollgate_client::Acquire {
         let mut builder = self
             .client
             .acquire(request.resource.as_str())
@@ -94,25 +115,7 @@ impl RecordingClient {
         if let Some(id) = &request.request_id {
             builder = builder.request_id(id.as_str());
         }
-
-        // Send the request, and record the reply.
-        let result = match &self.stream {
-            Some(stream) => stream.acquire(builder).await,
-            None => builder.await,
-        };
-        let result = result.map(|permit| {
-            let grant = self.reconstruct_grant(permit, request, invocation);
-            match replays {
-                Replays::RecordAsNew => Grant { replayed: false, ..grant },
-                Replays::RecordAsReplays => grant,
-            }
-        });
-        let reply = match &result {
-            Ok(grant) => Reply::Command(Ok(CommandOutcome::Granted(grant.clone()))),
-            Err(error) => self.error_to_reply(invocation, error),
-        };
-        self.recorder.reply(invocation, reply);
-        result.ok()
+        builder
     }
 
     /// Renews a lease. Returns whether that succeeded.

@@ -45,7 +45,7 @@ impl Namespaces {
 
         // If a later step fails, dropping this value cleans up.
         let namespaces = Namespaces { pid, subnet };
-        let bridge = namespaces.bridge();
+        let bridge = bridge_name(pid);
         ip(&["link", "add", &bridge, "type", "bridge"])?;
         ip(&["addr", "add", &format!("{}/24", namespaces.subnet_address(BRIDGE_LAST_BYTE)), "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
@@ -60,10 +60,10 @@ impl Namespaces {
     /// Creates a host's namespace, and connects it to the bridge with a virtual cable (veth).
     fn add(&self, host: usize) -> io::Result<()> {
         let name = self.name(host);
-        let bridge_port = format!("{}-{host}", self.bridge());
+        let bridge_port = format!("{}-{host}", bridge_name(self.pid));
         ip(&["netns", "add", &name])?;
         ip(&["link", "add", &bridge_port, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
-        ip(&["link", "set", &bridge_port, "master", &self.bridge(), "up"])?;
+        ip(&["link", "set", &bridge_port, "master", &bridge_name(self.pid), "up"])?;
         ip(&["-n", &name, "addr", "add", &format!("{}/24", self.address(host)), "dev", "eth0"])?;
         ip(&["-n", &name, "link", "set", "eth0", "up"])?;
         ip(&["-n", &name, "link", "set", "lo", "up"])
@@ -71,7 +71,7 @@ impl Namespaces {
 
     /// The namespace of a host.
     pub fn name(&self, host: usize) -> String {
-        format!("{PREFIX}{}-{host}", self.pid)
+        namespace_name(self.pid, host)
     }
 
     /// The address of a host.
@@ -94,21 +94,30 @@ impl Namespaces {
     fn subnet_address(&self, last_byte: u8) -> Ipv4Addr {
         address(self.subnet, last_byte)
     }
-
-    fn bridge(&self) -> String {
-        // Names of links have 15 bytes at most.
-        format!("tgt{}", self.pid)
-    }
 }
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // Ignore errors, because the setup may have been incomplete.
-        for host in 0..HOSTS {
-            let _ = ip(&["netns", "del", &self.name(host)]);
-        }
-        let _ = ip(&["link", "del", &self.bridge()]);
+        remove_network(self.pid);
     }
+}
+
+fn namespace_name(pid: u32, host: usize) -> String {
+    format!("{PREFIX}{pid}-{host}")
+}
+
+fn bridge_name(pid: u32) -> String {
+    // Names of links have 15 bytes at most.
+    format!("tgt{pid}")
+}
+
+/// Removes the namespaces and the bridge that the process `pid` has created.
+fn remove_network(pid: u32) {
+    // Ignore errors, because the setup may have been incomplete.
+    for host in 0..HOSTS {
+        let _ = ip(&["netns", "del", &namespace_name(pid, host)]);
+    }
+    let _ = ip(&["link", "del", &bridge_name(pid)]);
 }
 
 /// Removes the namespaces that killed runs have left behind.
@@ -117,8 +126,7 @@ fn remove_leftovers() {
     let dead_creators: BTreeSet<_> =
         names.lines().filter_map(creator_pid).filter(|pid| !is_alive(*pid)).collect();
     for pid in dead_creators {
-        // `Drop` deletes by name, so it needs only the pid and ignores the subnet.
-        drop(Namespaces { pid, subnet: 0 });
+        remove_network(pid);
     }
 }
 
