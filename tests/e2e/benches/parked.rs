@@ -52,9 +52,7 @@ async fn measure(waiting: usize) {
     let mut permits = PermitServiceClient::new(channel(&processes, leader).await);
     let first = AcquirePermitRequest { resource: RESOURCE.into(), ..Default::default() };
     let first = permits.acquire_permit(first).await.expect("a node answers").into_inner();
-    let Some(Decision::Granted(mut held)) = first.decision else {
-        panic!("the only slot is taken: {first:?}")
-    };
+    let Some(Decision::Granted(held)) = first.decision else { panic!("the only slot is taken: {first:?}") };
 
     // Queue the requests on streams to all three nodes, and measure the memory that they use.
     let before = resident_kib_by_node(&processes);
@@ -75,17 +73,7 @@ async fn measure(waiting: usize) {
     }
     let after = resident_kib_by_node(&processes);
 
-    // Pass the slot from one waiting request to the next, and time each handover.
-    let mut latencies = Vec::new();
-    for _ in 0..WAKE_UPS.min(waiting) {
-        let since = Instant::now();
-        let release = ReleasePermitRequest { permit_id: held.permit_id, ..Default::default() };
-        permits.release_permit(release).await.expect("the permit is held");
-        held = next_grant(&mut granted).await;
-        latencies.push(since.elapsed());
-    }
-
-    latencies.sort_unstable();
+    let latencies = time_handovers(&mut permits, held, &mut granted, WAKE_UPS.min(waiting)).await;
     let grown_mib = |index: usize| (after[index] - before[index]) / 1024;
     println!(
         "{waiting} wait: leader {leader}; nodes grew by {}, {}, {} MiB; release to grant p50 {:.1?}, p99 {:.1?}",
@@ -97,6 +85,26 @@ async fn measure(waiting: usize) {
     );
     assert!(granted.try_recv().is_err(), "more permits were granted than slots were released");
     streams.iter().for_each(tokio::task::JoinHandle::abort);
+}
+
+/// Passes the slot from one waiting request to the next, `count` times. Returns the sorted times from release to grant.
+async fn time_handovers(
+    permits: &mut PermitServiceClient<Channel>,
+    mut held: GrantedPermit,
+    granted: &mut UnboundedReceiver<GrantedPermit>,
+    count: usize,
+) -> Vec<Duration> {
+    let mut latencies = Vec::new();
+    for _ in 0..count {
+        let since = Instant::now();
+        let release = ReleasePermitRequest { permit_id: held.permit_id, ..Default::default() };
+        permits.release_permit(release).await.expect("the permit is held");
+        held = next_grant(granted).await;
+        latencies.push(since.elapsed());
+    }
+
+    latencies.sort_unstable();
+    latencies
 }
 
 async fn channel(processes: &Processes, node: u64) -> Channel {

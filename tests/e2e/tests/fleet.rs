@@ -33,9 +33,7 @@ const MAX_WAIT: Duration = Duration::from_secs(600);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_waiters_are_served_fairly_while_clients_and_the_leader_crash() {
-    let busy = std::env::var("TOLLGATE_FLEET_SECONDS").ok();
-    let busy = busy.map(|seconds| seconds.parse().expect("TOLLGATE_FLEET_SECONDS is a number"));
-    let busy = Duration::from_secs(busy.unwrap_or(BUSY_SECONDS));
+    let busy = busy_duration();
     let mut processes = Processes::start().await;
     processes.client().resources().create(resource()).await.unwrap();
 
@@ -85,6 +83,14 @@ async fn a_thousand_waiters_are_served_fairly_while_clients_and_the_leader_crash
     assert!(violations.is_empty(), "{violations:#?}; the nodes' logs are in {:?}", processes.keep_logs());
 }
 
+fn busy_duration() -> Duration {
+    let seconds = match std::env::var("TOLLGATE_FLEET_SECONDS") {
+        Ok(text) => text.parse().expect("TOLLGATE_FLEET_SECONDS is a number"),
+        Err(_) => BUSY_SECONDS,
+    };
+    Duration::from_secs(seconds)
+}
+
 fn resource() -> Resource {
     let slots = Kind::Concurrency(Concurrency {
         slots: LIMITS.slots as u32,
@@ -124,6 +130,32 @@ struct Schedule {
     until: Instant,
 }
 
+/// The random choices for one request, which are equal in every run.
+struct Plan {
+    /// After this time, the cluster denies the request.
+    max_wait: Duration,
+    /// After this time, the worker cancels the request.
+    cancel_after: Option<Duration>,
+    hold_for: Duration,
+    /// Whether the worker simulates a crash, and never releases its permit.
+    crashes: bool,
+}
+
+impl Plan {
+    /// Of a hundred requests, five have a short maximum wait, five are cancelled, and one ends in a crash.
+    fn draw(worker: u64, round: u64) -> Plan {
+        // The shifts derive further numbers from one random number.
+        let random = splitmix64(worker << 32 | round);
+        let short_wait = Duration::from_millis((random >> 8) % 2_048);
+        Plan {
+            max_wait: if random % 20 == 1 { short_wait } else { MAX_WAIT },
+            cancel_after: random.is_multiple_of(20).then_some(short_wait),
+            hold_for: Duration::from_millis(20 + (random >> 20) % 60),
+            crashes: random % 100 == 50,
+        }
+    }
+}
+
 /// A worker that repeatedly acquires, holds and releases a permit.
 struct Worker {
     number: u64,
@@ -150,46 +182,39 @@ impl Worker {
             if Instant::now() >= schedule.until {
                 return;
             }
-            let random = splitmix64(self.number << 32 | round);
-            let sent_at = schedule.began.elapsed();
-            let (ended_at, outcome) = self.request_permit(&schedule, random).await;
-            let Worker { consumer, priority, .. } = self;
-            let request = Request { consumer, priority, sent_at, ended_at, outcome };
+            let plan = Plan::draw(self.number, round);
+            let request = self.make_request(&schedule, &plan).await;
             self.requests.send(request).expect("the receiver is open");
         }
     }
 
-    /// Makes one request. One in twenty is cancelled, and one in twenty has a short maximum wait. Returns when and how it
-    /// ended. All choices come from `random`, which is shifted to get further numbers from it.
-    async fn request_permit(&self, schedule: &Schedule, random: u64) -> (Duration, Outcome) {
-        let short_wait = Duration::from_millis((random >> 8) % 2_048);
-        let max_wait = if random % 20 == 1 { short_wait } else { MAX_WAIT };
-        let is_cancelled = random.is_multiple_of(20);
-        let gives_up_after = if is_cancelled { short_wait } else { MAX_WAIT };
+    /// Requests a permit, holds it if it is granted, and returns the record of the request.
+    async fn make_request(&self, schedule: &Schedule, plan: &Plan) -> Request {
+        let sent_at = schedule.began.elapsed();
         let request = self
             .client
             .acquire(RESOURCE)
             .consumer(consumer(self.consumer))
             .priority(self.priority)
-            .wait_up_to(max_wait);
-        let answer = timeout(gives_up_after, request).await;
+            .wait_up_to(plan.max_wait);
+        let answer = timeout(plan.cancel_after.unwrap_or(MAX_WAIT), request).await;
         let ended_at = schedule.began.elapsed();
         let outcome = match answer {
-            Err(_) if is_cancelled => Outcome::Cancelled,
-            Ok(Ok(permit)) => Outcome::Granted(self.hold(schedule, permit, random).await),
-            Ok(Err(Error::Denied(_))) if max_wait < MAX_WAIT => Outcome::Denied,
+            Err(_) if plan.cancel_after.is_some() => Outcome::Cancelled,
+            Ok(Ok(permit)) => Outcome::Granted(self.hold(schedule, permit, plan).await),
+            Ok(Err(Error::Denied(_))) if plan.max_wait < MAX_WAIT => Outcome::Denied,
             Err(_) | Ok(Err(Error::Denied(_))) => Outcome::NeverEnded,
             Ok(Err(error)) => Outcome::Failed(error.to_string()),
         };
-        (ended_at, outcome)
+        Request { consumer: self.consumer, priority: self.priority, sent_at, ended_at, outcome }
     }
 
-    /// Holds the slot for a while. One holder in a hundred simulates a crash, and never releases.
-    async fn hold(&self, schedule: &Schedule, permit: Permit, random: u64) -> Granted {
+    /// Holds the slot for a while, and then releases or abandons it.
+    async fn hold(&self, schedule: &Schedule, permit: Permit, plan: &Plan) -> Granted {
         let slot = permit.slots()[0].clone();
-        sleep(Duration::from_millis(20 + (random >> 20) % 60)).await;
+        sleep(plan.hold_for).await;
         let held_until = schedule.began.elapsed();
-        if random % 100 == 50 {
+        if plan.crashes {
             permit.detach();
         } else {
             // The release fails if the lease has expired, for example because the machine stalled.

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is the right way for a test to fail")]
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::timeout};
@@ -22,6 +22,9 @@ use tollgate_sim::{
 };
 
 const ROUNDS: usize = 60;
+
+/// The permit that each tenant was granted last.
+type LatestPermits = Arc<Mutex<BTreeMap<u64, PermitId>>>;
 
 fn resource(tenant: u64) -> String {
     format!("tenant-{tenant}/crm")
@@ -56,19 +59,18 @@ async fn create_token(administrator: &Client, tenant: u64) -> String {
 }
 
 /// In each round, uses the tenant's own resource, and then tries the other tenant's resource and permits.
-async fn run_tenant(client: RecordingClient, tenant: u64, permits_by_tenant: Arc<Mutex<[Vec<PermitId>; 2]>>) {
-    // The tenants are numbered 1 and 2.
-    let other = 3 - tenant;
+async fn run_tenant(client: RecordingClient, tenant: u64, latest_permits: LatestPermits) {
+    let other = if tenant == 1 { 2 } else { 1 };
     for round in 0..ROUNDS {
         if let Some(grant) = client.acquire(&request(&resource(tenant), round)).await {
-            permits_by_tenant.lock()[tenant as usize - 1].push(grant.permit);
+            latest_permits.lock().insert(tenant, grant.permit);
             client.renew(grant.permit, Nanos::from_secs(30)).await;
             if round % 2 == 0 {
                 client.release(grant.permit, CallOutcome::Ok).await;
             }
         }
         client.acquire(&request(&resource(other), round)).await;
-        let foreign = permits_by_tenant.lock()[other as usize - 1].last().copied();
+        let foreign = latest_permits.lock().get(&other).copied();
         let never_granted = PermitId(1 << 40);
         for permit in foreign.into_iter().chain([never_granted]) {
             client.renew(permit, Nanos::from_secs(30)).await;
@@ -86,7 +88,7 @@ async fn tenants_stay_isolated_while_the_leader_is_killed() {
 
     // Give each tenant a resource and a token, and start its client.
     let recorder = Arc::new(Recorder::default());
-    let permits_by_tenant = Arc::default();
+    let latest_permits = LatestPermits::default();
     let mut tenants = JoinSet::new();
     for tenant in 1..=2 {
         let limit = LimitDefinition::concurrency("slots", 1_000, Duration::from_secs(60));
@@ -98,7 +100,7 @@ async fn tenants_stay_isolated_while_the_leader_is_killed() {
         let secret = create_token(&administrator, tenant).await;
         let client = Client::builder(&nodes).token(secret).connect().unwrap().with_deadline(WAIT_TIMEOUT);
         let client = RecordingClient::new(client, Route::default(), recorder.clone(), tenant);
-        tenants.spawn(run_tenant(client, tenant, Arc::clone(&permits_by_tenant)));
+        tenants.spawn(run_tenant(client, tenant, Arc::clone(&latest_permits)));
     }
 
     // Kill the leader when both tenants are well under way.

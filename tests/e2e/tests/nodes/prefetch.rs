@@ -125,6 +125,18 @@ async fn exactly_the_unused_prefetched_permits_are_returned() {
     timeout(WAIT_TIMEOUT, settled).await.expect("the usage must fall to the number of permits taken");
 }
 
+/// The result of trying to make one call.
+enum Attempt {
+    Called {
+        at: Instant,
+    },
+    /// The permit had expired, so no call was made.
+    Expired,
+    Denied {
+        retry_after: Duration,
+    },
+}
+
 /// Records each use of a prefetched permit as a separate request in a history.
 #[derive(Default)]
 struct CallRecorder {
@@ -143,22 +155,27 @@ impl CallRecorder {
         self.recorder.reply(invocation, Reply::Command(Ok(stored)));
     }
 
-    /// Takes a permit. Returns the time of its call, or `None` if the permit had expired.
-    async fn take_permit(&self, caller: ClientId, permits: &Prefetch) -> Result<Option<Instant>, Error> {
+    /// Takes a permit, and records the attempt.
+    async fn take_permit(&self, caller: ClientId, permits: &Prefetch) -> Attempt {
         let invocation =
             self.recorder.invoke(caller, Route::default(), Call::new(Command::from(acquire_command())));
         let taken = permits.take().await;
         let dispatched = Instant::now();
-        let reply = match &taken {
-            Ok(permit) if permit.ensure_usable().is_err() => None,
-            Ok(permit) => Some(grant_outcome(permit)),
-            Err(Error::Denied(_)) => Some(denial_outcome()),
+        match &taken {
+            Ok(permit) if permit.ensure_usable().is_err() => {
+                self.recorder.reply(invocation, Reply::NotDone);
+                Attempt::Expired
+            }
+            Ok(permit) => {
+                self.recorder.reply(invocation, Reply::Command(Ok(grant_outcome(permit))));
+                Attempt::Called { at: dispatched }
+            }
+            Err(Error::Denied(denial)) => {
+                self.recorder.reply(invocation, Reply::Command(Ok(denial_outcome())));
+                Attempt::Denied { retry_after: denial.retry_after.unwrap_or_default() }
+            }
             Err(error) => panic!("neither a permit nor a denial: {error}"),
-        };
-        // An expired permit leads to no call.
-        let is_granted = matches!(reply, Some(CommandOutcome::Granted(_)));
-        self.recorder.reply(invocation, reply.map_or(Reply::NotDone, |outcome| Reply::Command(Ok(outcome))));
-        taken.map(|_| is_granted.then_some(dispatched))
+        }
     }
 
     fn take_history(&self) -> History {
@@ -213,9 +230,9 @@ async fn calls_with_prefetched_permits_never_exceed_the_limit_of_a_window() {
             let mut calls = Vec::new();
             while calls.len() < 2 * AMOUNT {
                 match recorder.take_permit(caller, &permits).await {
-                    Ok(call) => calls.extend(call),
-                    Err(Error::Denied(denial)) => sleep(denial.retry_after.unwrap_or_default()).await,
-                    Err(error) => panic!("neither a permit nor a denial: {error}"),
+                    Attempt::Called { at } => calls.push(at),
+                    Attempt::Expired => {}
+                    Attempt::Denied { retry_after } => sleep(retry_after).await,
                 }
             }
             calls

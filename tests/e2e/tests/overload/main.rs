@@ -1,5 +1,8 @@
 //! An overloaded cluster keeps granting, refuses the excess quickly with a retry delay, and recovers
 //! afterwards.
+//!
+//! Each round has four phases: normal load, too many callers, a fixed request rate far above capacity, and normal load again.
+//! The grant rate of the first phase is the baseline for the other three.
 
 mod callers;
 
@@ -71,6 +74,7 @@ async fn measure_overload() -> Result<(), String> {
         for _ in 0..rounds {
             measurements.run_round(&cluster, overloading_callers).await;
         }
+        measurements.assert_invariants();
         result = measurements.check_targets();
         let Err(missed_target) = &result else { break };
         println!("{missed_target}");
@@ -115,16 +119,17 @@ struct Measurements {
 
 impl Measurements {
     async fn run_round(&mut self, cluster: &Processes, overloading_callers: usize) {
-        let (peak, cores) =
-            with_cores_used(cluster, run_closed_loop(cluster, &self.normal_load, SATURATING_CALLERS)).await;
-        self.rates_before.push(peak);
-        self.cores_before.push(cores);
+        let before =
+            measure_phase(cluster, run_closed_loop(cluster, &self.normal_load, SATURATING_CALLERS)).await;
+        self.rates_before.push(before.grant_rate);
+        self.cores_before.push(before.cores);
 
         self.closed_loop_rates.push(run_closed_loop(cluster, &self.closed_loop, overloading_callers).await);
-        let (rate, cores) =
-            with_cores_used(cluster, run_open_loop(cluster, &self.open_loop, OPEN_LOOP_FACTOR * peak)).await;
-        self.open_loop_rates.push(rate);
-        self.cores_in_open_loop.push(cores);
+
+        let request_rate = OPEN_LOOP_FACTOR * before.grant_rate;
+        let open_loop = measure_phase(cluster, run_open_loop(cluster, &self.open_loop, request_rate)).await;
+        self.open_loop_rates.push(open_loop.grant_rate);
+        self.cores_in_open_loop.push(open_loop.cores);
 
         self.rates_after.push(run_closed_loop(cluster, &self.normal_load, SATURATING_CALLERS).await);
         let memory = [1, 2, 3].map(|id| cluster.process(id).resident_kib()).into_iter().max();
@@ -161,14 +166,8 @@ impl Measurements {
         median(&shares).expect("there are rounds")
     }
 
-    /// Checks the performance bounds, which need a quiet machine.
-    fn check_targets(&self) -> Result<(), String> {
-        self.assert_invariants();
-        let closed_loop = self.ratio_to_baseline(&self.closed_loop_rates);
-        let open_loop = self.ratio_to_baseline(&self.open_loop_rates);
-        let after = self.ratio_to_baseline(&self.rates_after);
-
-        // Every call must get a reply, and the overload must have caused refusals.
+    /// Checks that every call got a reply, and that the open-loop load caused refusals.
+    fn check_replies(&self) -> Result<(), String> {
         let unanswered = [&self.normal_load, &self.closed_loop, &self.open_loop]
             .map(|counts| counts.unanswered.lock().clone())
             .concat();
@@ -183,6 +182,16 @@ impl Measurements {
         if refused == 0 {
             return Err("the open-loop load caused no refusals".to_owned());
         }
+        Ok(())
+    }
+
+    /// Checks the performance bounds, which need a quiet machine.
+    fn check_targets(&self) -> Result<(), String> {
+        let closed_loop = self.ratio_to_baseline(&self.closed_loop_rates);
+        let open_loop = self.ratio_to_baseline(&self.open_loop_rates);
+        let after = self.ratio_to_baseline(&self.rates_after);
+
+        self.check_replies()?;
 
         let median_latency = |times: &Mutex<Vec<Duration>>| median(&times.lock());
         let refused_after =
@@ -226,11 +235,18 @@ fn median<T: Copy + PartialOrd>(values: &[T]) -> Option<T> {
     sorted.get(sorted.len() / 2).copied()
 }
 
-/// Runs the load. Returns its grant rate, and the number of cores that the nodes used.
-async fn with_cores_used(cluster: &Processes, load: impl Future<Output = f64>) -> (f64, f64) {
+struct Phase {
+    grant_rate: f64,
+    /// The number of cores that the nodes used.
+    cores: f64,
+}
+
+/// Runs `load`, which returns its grants per second.
+async fn measure_phase(cluster: &Processes, load: impl Future<Output = f64>) -> Phase {
     let cpu_time = || [1, 2, 3].map(|id| cluster.process(id).processor_time()).iter().sum::<Duration>();
     let before = cpu_time();
     let began = Instant::now();
-    let rate = load.await;
-    (rate, (cpu_time() - before).div_duration_f64(began.elapsed()))
+    let grant_rate = load.await;
+    let cores = (cpu_time() - before).div_duration_f64(began.elapsed());
+    Phase { grant_rate, cores }
 }
