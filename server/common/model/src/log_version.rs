@@ -228,6 +228,9 @@ impl LogVersion {
 
     /// The audit log records that a tenant was connected or removed.
     pub const TENANTS_ARE_AUDITED: LogVersion = LogVersion(6);
+
+    /// A cost that is corrected upwards can make a first-request window more than half full, so that it grants nothing around its end.
+    pub const EXTRA_COSTS_FILL_WINDOWS: LogVersion = LogVersion(6);
 }
 
 impl Default for LogVersion {

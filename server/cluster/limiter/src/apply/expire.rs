@@ -33,7 +33,7 @@ impl Limiter {
             let Some((id, permit)) = self.permits.forget_next(now) else { break };
             self.remove_references_to(id, &permit);
         }
-        self.clear_results();
+        self.drop_expired_results();
         self.propagate_template_changes();
         self.remove_idle_instances();
     }
@@ -59,6 +59,6 @@ impl Limiter {
             state.forget_try(id, permit);
         }
         let result = None;
-        self.end_call(id, permit, result);
+        self.end_coalesced_call(id, permit, result);
     }
 }

@@ -45,8 +45,11 @@ pub use self::{
     monitoring::{ResourceFigures, ResourcesCopy, uncounted::UncountedLimit},
     operations::spelling::Spelling,
     waiting::{
+        freed::Freed,
+        line::Line,
         obstacle::Obstacle,
-        queue_view::{BlockingKey, Freed, Grouping, Line, Passage},
+        preview::Passage,
+        queue_view::{BlockingKey, Grouping},
     },
 };
 use self::{counters::CounterBytes, monitoring::last_entry::LastEntry};
@@ -267,11 +270,11 @@ impl Limiter {
     /// One resource, with the pauses that are in force at the time `stamp`.
     pub fn resource(&self, stamp: Stamp, name: &ResourceName) -> Option<StoredResource> {
         let now = self.now.max(stamp).cluster;
-        self.current(name).map(|state| self.stored(&state, now))
+        self.up_to_date_state(name).map(|state| self.describe_resource(&state, now))
     }
 
     /// Describes a resource for the API. For a template, this includes the number of its instances.
-    fn stored(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
+    fn describe_resource(&self, state: &ResourceState, now: ClusterTime) -> StoredResource {
         StoredResource { instances: self.templates.instances_of(&state.effective.name), ..state.stored(now) }
     }
 

@@ -114,7 +114,7 @@ impl Slots {
     }
 
     /// Changes when a slot is reclaimed. Returns false, and changes nothing, if `permit` no longer holds the slot.
-    pub fn extend(&mut self, index: u32, permit: PermitId, reclaim_at: ClusterTime) -> bool {
+    pub fn set_reclaim_at(&mut self, index: u32, permit: PermitId, reclaim_at: ClusterTime) -> bool {
         let Some(held) = self.held.get_mut(index).filter(|held| held.permit == permit) else { return false };
         let old_reclaim_at = std::mem::replace(&mut held.reclaim_at, reclaim_at);
         self.by_reclaim.remove(&(old_reclaim_at, index));

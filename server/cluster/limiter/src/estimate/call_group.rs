@@ -17,9 +17,9 @@ pub(super) struct CallGroup {
     pub call_duration: Nanos,
     pub calls: u64,
     /// How many of the `calls` the simulation has granted so far.
-    pub done: u64,
+    pub granted: u64,
     /// How many calls the simulation grants together as one request (a chunk).
-    pub chunk: u64,
+    pub chunk_size: u64,
     /// How many calls run one after another in each slot. The simulation may grant more calls in one request than a concurrency
     /// limit has slots, so the calls reuse the slots.
     pub calls_per_slot: u64,
@@ -79,8 +79,8 @@ impl CallGroup {
             call,
             call_duration,
             calls,
-            done: 0,
-            chunk: 1,
+            granted: 0,
+            chunk_size: 1,
             calls_per_slot: 1,
             pools: Vec::new(),
             ends_at: ClusterTime::default(),
@@ -91,17 +91,22 @@ impl CallGroup {
 
     /// Whether the group still has calls to simulate.
     pub fn has_calls_left(&self) -> bool {
-        self.done < self.calls && self.impossible.is_none()
+        self.granted < self.calls && self.impossible.is_none()
     }
 
     /// The number of calls that the simulation grants together next.
-    pub fn next_chunk(&self) -> u64 {
-        self.chunk.min(self.calls - self.done)
+    pub fn next_chunk_size(&self) -> u64 {
+        self.chunk_size.min(self.calls - self.granted)
+    }
+
+    /// How many slots this many calls take.
+    pub fn slots_for(&self, calls: u64) -> u64 {
+        calls.div_ceil(self.calls_per_slot).max(1)
     }
 
     /// The largest number of calls that the simulation can merge into one permit request, without its total cost or any of its
     /// amounts exceeding `MAX_AMOUNT`.
-    pub fn max_chunk(&self) -> u64 {
+    pub fn max_chunk_size(&self) -> u64 {
         let largest_amount = self.call.amounts.values().chain([&self.call.cost]).max();
         MAX_AMOUNT / largest_amount.copied().unwrap_or(1).max(1)
     }
@@ -127,8 +132,8 @@ impl CallGroup {
     /// Orders two groups by the fraction of their calls that is done, smallest first.
     pub fn cmp_progress(&self, other: &CallGroup) -> Ordering {
         // Cross-multiply to compare the fractions exactly.
-        let own_progress = u128::from(self.done) * u128::from(other.calls);
-        let other_progress = u128::from(other.done) * u128::from(self.calls);
+        let own_progress = u128::from(self.granted) * u128::from(other.calls);
+        let other_progress = u128::from(other.granted) * u128::from(self.calls);
         own_progress.cmp(&other_progress)
     }
 
@@ -136,7 +141,7 @@ impl CallGroup {
     /// simulating the rest would take too many steps.
     pub fn extrapolate(&mut self, began: Stamp, now: Stamp) {
         let elapsed_nanos = u128::from(now.cluster.since(began.cluster).as_nanos());
-        let total_nanos = (elapsed_nanos * u128::from(self.calls)).checked_div(u128::from(self.done));
+        let total_nanos = (elapsed_nanos * u128::from(self.calls)).checked_div(u128::from(self.granted));
         // If no call is done yet, or the duration overflows, the work never ends.
         let total_nanos =
             total_nanos.and_then(|total_nanos| u64::try_from(total_nanos).ok()).unwrap_or(u64::MAX);

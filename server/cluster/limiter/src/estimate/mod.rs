@@ -63,13 +63,13 @@ impl Limiter {
             let step_indexes: Vec<usize> =
                 (0..work.steps.len()).filter(|index| work.steps[*index].resource == *name).collect();
             let waiting: Vec<&QueuedAhead> = ahead.iter().filter(|ahead| ahead.resource == *name).collect();
-            let Some(state) = self.current(name) else {
+            let Some(state) = self.up_to_date_state(name) else {
                 let step = u32::try_from(step_indexes[0]).unwrap_or(u32::MAX);
                 return Err(WorkRejection { step, rejection: CommandError::ResourceNotFound });
             };
             // Store the resource in a copy of the limiter, because it may be an instance that its template has not created yet.
             let mut copy = self.clone();
-            copy.store(state.into_owned());
+            copy.store_resource(state.into_owned());
             copy.estimate_resource(work, &step_indexes, &waiting, now, &mut steps)?;
         }
         Ok(combine_steps(steps, now))
@@ -99,7 +99,7 @@ impl Limiter {
             waiting.push(CallGroup::new(call, queued.requests, first_step.call_duration));
         }
 
-        let Some(mut simulation) = Simulation::on(self, &first_step.resource, work, now) else {
+        let Some(mut simulation) = Simulation::start(self, &first_step.resource, work, now) else {
             return Ok(());
         };
         simulation.run(&mut waiting);
@@ -116,7 +116,7 @@ impl Limiter {
     fn build_group(&self, work: &Work, step: &WorkStep, now: Stamp) -> Result<CallGroup, CommandError> {
         let state = self.resources.get(&step.resource).ok_or(CommandError::ResourceNotFound)?;
         let problem = self.why_never_granted(work, step, now)?;
-        let mut call = acquire(step, &work.consumer, Label::default());
+        let mut call = single_request(step, &work.consumer, Label::default());
         // Make the cost explicit, because several calls are simulated as one request with their total cost.
         call.cost = operations::cost(&state.effective, &call);
         let too_small_limit = scaling::first_too_small_limit(&state.effective, &call).cloned();
@@ -135,7 +135,7 @@ impl Limiter {
     ) -> Result<Option<String>, CommandError> {
         // Limits per subject require a subject, but any value will do.
         let subject = Label::new("any").expect("the constant is a valid label");
-        let call = acquire(step, &work.consumer, subject);
+        let call = single_request(step, &work.consumer, subject);
         let amounts = call.amounts.iter().map(|(dimension, amount)| (dimension.clone(), (*amount).min(1)));
         let smallest_call = Acquire { cost: 1, amounts: amounts.collect(), ..call.clone() };
         let error_of = |call: Acquire| self.refuse(now, &Command::from(call)).and_then(Result::err);
@@ -161,7 +161,7 @@ fn is_reserved_for_others(violation: &Violation, work: &Work) -> bool {
 }
 
 /// The permit request for a single call of the step.
-fn acquire(step: &WorkStep, consumer: &Label, subject: Label) -> Acquire {
+fn single_request(step: &WorkStep, consumer: &Label, subject: Label) -> Acquire {
     Acquire {
         operation: step.operation.clone(),
         cost: step.cost,

@@ -22,7 +22,7 @@ const WINDOWS_MIN: u128 = 200;
 
 /// Returns a copy of the resource's definition whose limits are scaled up, so that `groups` can be simulated in few steps.
 ///
-/// `subjects` is the number of subjects over which the calls are spread. Also sets each group's `chunk`, the number of calls that
+/// `subjects` is the number of subjects over which the calls are spread. Also sets each group's `chunk_size`, the number of calls that
 /// are simulated as one request, to a size that fits the limits.
 pub(super) fn scaled_definition(definition: &Resource, subjects: u64, groups: &mut [CallGroup]) -> Resource {
     let mut scaled = definition.clone();
@@ -41,7 +41,7 @@ pub(super) fn scaled_definition(definition: &Resource, subjects: u64, groups: &m
     lengthen_periods(&mut scaled, groups);
     let group_count = groups.len() as u64;
     for group in groups.iter_mut() {
-        group.chunk = chunk_size(&scaled, group, group_count);
+        group.chunk_size = chunk_size(&scaled, group, group_count);
     }
     enlarge_buckets(&mut scaled, groups);
     scaled
@@ -49,14 +49,14 @@ pub(super) fn scaled_definition(definition: &Resource, subjects: u64, groups: &m
 
 /// How many calls of the group are simulated as one request. The groups share [`CHUNKS`] requests, and each must fit the limits.
 fn chunk_size(scaled: &Resource, group: &CallGroup, group_count: u64) -> u64 {
-    let mut chunk = (group.calls * group_count).div_ceil(CHUNKS).min(group.max_chunk());
+    let mut chunk = (group.calls * group_count).div_ceil(CHUNKS).min(group.max_chunk_size());
     for limit in &scaled.limits {
         // A token bucket is enlarged to hold the chunk instead.
         if matches!(limit.kind, LimitKind::TokenBucket(_)) {
             continue;
         }
         if let Some(weight) = weight(limit, &group.call) {
-            chunk = chunk.min(obtainable(scaled, limit, &group.call) / weight);
+            chunk = chunk.min(largest_request(scaled, limit, &group.call) / weight);
         }
     }
     chunk.max(1)
@@ -104,11 +104,11 @@ fn needed_capacity(scaled: &Resource, limit: &Limit, groups: &[CallGroup]) -> u6
     let mut capacity = defined;
     for group in groups {
         let Some(weight) = weight(limit, &group.call) else { continue };
-        let mut needed_share = u128::from(weight * group.chunk);
-        if group.chunk > 1 {
+        let mut needed_share = u128::from(weight * group.chunk_size);
+        if group.chunk_size > 1 {
             needed_share += refilled_within(scaled.dispatch_tolerance, limit).min(needed_share);
         }
-        let current_share = u128::from(obtainable(scaled, limit, &group.call));
+        let current_share = u128::from(largest_request(scaled, limit, &group.call));
         // The share grows in proportion to the capacity: for a share of 25% to hold 100, the bucket must hold 400.
         // If no capacity is large enough, the simulation shrinks the chunk instead.
         if let Ok(needed) = u64::try_from((needed_share * u128::from(defined)).div_ceil(current_share)) {
@@ -126,7 +126,7 @@ fn refilled_within(span: Nanos, limit: &Limit) -> u128 {
 
 /// The largest amount that the call's consumer can take from a limit at once. It excludes the capacity that is reserved for other
 /// budgets, and is capped at the maximum share of the consumer's own budget.
-fn obtainable(resource: &Resource, limit: &Limit, call: &Acquire) -> u64 {
+fn largest_request(resource: &Resource, limit: &Limit, call: &Acquire) -> u64 {
     let whole = limit.kind.amount();
     let own_budget = budget_of(resource, &call.consumer);
     let mut unreserved = whole;
@@ -147,7 +147,7 @@ pub(super) fn first_too_small_limit<'a>(definition: &'a Resource, call: &Acquire
     for limit in &definition.limits {
         if is_simulated(limit)
             && let Some(weight) = weight(limit, call)
-            && weight > obtainable(definition, limit, call)
+            && weight > largest_request(definition, limit, call)
         {
             return Some(&limit.name);
         }
@@ -265,7 +265,7 @@ fn windows_needed(scaled: &Resource, limit: &Limit, groups: &[CallGroup]) -> u12
             total_cost += u128::from(weight) * u128::from(group.calls);
         }
     }
-    let amount_per_window = groups.iter().map(|group| obtainable(scaled, limit, &group.call)).min();
+    let amount_per_window = groups.iter().map(|group| largest_request(scaled, limit, &group.call)).min();
     total_cost / u128::from(amount_per_window.unwrap_or(1))
 }
 

@@ -30,13 +30,13 @@ pub(super) struct Simulation<'a> {
     /// The real, unscaled state of the resource.
     pub original: &'a ResourceState,
     /// A limiter that holds only this resource, with its limits scaled for the simulation.
-    pub copy: Limiter,
+    pub scaled_limiter: Limiter,
     pub name: &'a ResourceName,
     /// The consumer whose budget the slots are taken from.
     consumer: &'a Label,
     /// The number of subjects (end users or mailboxes, for example) over which the calls are spread.
     subjects: u64,
-    /// The slots of the concurrency limits. They are tracked here, and `copy` enforces only the rate limits.
+    /// The slots of the concurrency limits. They are tracked here, and `scaled_limiter` enforces only the rate limits.
     pub pools: Vec<SlotPool>,
     began: Stamp,
     pub now: Stamp,
@@ -44,21 +44,30 @@ pub(super) struct Simulation<'a> {
 
 impl<'a> Simulation<'a> {
     /// Starts a simulation of work on a resource at `now`. Returns `None` if the resource does not exist.
-    pub fn on(
+    pub fn start(
         limiter: &'a Limiter,
         name: &'a ResourceName,
         work: &'a Work,
         now: Stamp,
     ) -> Option<Simulation<'a>> {
         let original: &ResourceState = limiter.resources.get(name)?;
-        let mut copy = Limiter::new(limiter.log_version());
+        let mut scaled_limiter = Limiter::new(limiter.log_version());
         let mut state = original.clone();
         // Assume that quota which was used outside Tollgate stays used until it expires.
         state.freeze_use_by_others();
-        copy.resources.insert(Shared::new(state));
+        scaled_limiter.resources.insert(Shared::new(state));
         let consumer = &work.consumer;
         let subjects = work.subjects.max(1);
-        Some(Simulation { original, copy, name, consumer, subjects, pools: Vec::new(), began: now, now })
+        Some(Simulation {
+            original,
+            scaled_limiter,
+            name,
+            consumer,
+            subjects,
+            pools: Vec::new(),
+            began: now,
+            now,
+        })
     }
 
     /// Simulates the groups of calls until each is done or found to be impossible.
@@ -104,10 +113,10 @@ impl<'a> Simulation<'a> {
             self.assign_pools(group);
             self.fit_chunk_to_slots(group);
 
-            // The simulation merges `chunk` calls into one request. That request is invalid if it exceeds the budget's share of a
-            // limit, so halve `chunk` until the request is valid.
-            while group.chunk > 1 && self.is_chunk_invalid(group) {
-                group.chunk /= 2;
+            // The simulation merges `chunk_size` calls into one request. That request is invalid if it exceeds the budget's share of a
+            // limit, so halve `chunk_size` until the request is valid.
+            while group.chunk_size > 1 && self.is_chunk_invalid(group) {
+                group.chunk_size /= 2;
             }
         }
     }
@@ -115,8 +124,8 @@ impl<'a> Simulation<'a> {
     fn install_scaled_limits(&mut self, groups: &mut [CallGroup]) {
         let now = self.now;
         let scaled = scaled_definition(&self.original.effective, self.subjects, groups);
-        let log_version = self.copy.log_version();
-        if let Some(state) = self.copy.resources.get_mut(self.name) {
+        let log_version = self.scaled_limiter.log_version();
+        if let Some(state) = self.scaled_limiter.resources.get_mut(self.name) {
             // Install the scaled limits. The copy needs no generation (revision number).
             let generation = 0;
             state.redefine(scaled, generation, &Permits::default(), log_version, now);
@@ -128,14 +137,14 @@ impl<'a> Simulation<'a> {
     fn fit_chunk_to_slots(&self, group: &mut CallGroup) {
         group.calls_per_slot = 1;
         if let Some(slots) = group.pools.iter().map(|pool| self.pools[*pool].slots).min() {
-            group.calls_per_slot = (group.chunk / slots.max(1)).max(1);
-            group.chunk = group.chunk.min(slots * group.calls_per_slot).max(1);
+            group.calls_per_slot = (group.chunk_size / slots.max(1)).max(1);
+            group.chunk_size = group.chunk_size.min(slots * group.calls_per_slot).max(1);
         }
     }
 
     fn is_chunk_invalid(&self, group: &CallGroup) -> bool {
-        let request = Command::from(group.as_one_request(group.chunk));
-        matches!(self.copy.refuse(self.now, &request), Some(Err(CommandError::Invalid(_))))
+        let request = Command::from(group.as_one_request(group.chunk_size));
+        matches!(self.scaled_limiter.refuse(self.now, &request), Some(Err(CommandError::Invalid(_))))
     }
 
     /// Finds the slots that the calls need: one pool of slots for each concurrency limit that applies.
@@ -194,10 +203,10 @@ impl<'a> Simulation<'a> {
         false
     }
 
-    /// How many of the group's calls can be granted now, at most `group.next_chunk()`.
+    /// How many of the group's calls can be granted now, at most `group.next_chunk_size()`.
     fn calls_that_fit(&self, group: &CallGroup) -> u64 {
         let fits = |calls| self.fits(group, calls);
-        let chunk = group.next_chunk();
+        let chunk = group.next_chunk_size();
         if fits(chunk) {
             return chunk;
         }
@@ -215,13 +224,13 @@ impl<'a> Simulation<'a> {
         }
         let busy_for = self.take_slots(group, calls);
         group.ends_at = group.ends_at.max(self.now.cluster + busy_for);
-        group.done += calls;
+        group.granted += calls;
     }
 
     /// Acquires and releases one permit for all `calls` on the copy of the limiter.
     fn debit_rate_limits(&mut self, group: &CallGroup, calls: u64) -> Result<(), Impossible> {
         let mut answers = Vec::new();
-        self.copy.apply(self.now, &[Command::from(group.as_one_request(calls))], &mut answers);
+        self.scaled_limiter.apply(self.now, &[Command::from(group.as_one_request(calls))], &mut answers);
         match answers.pop() {
             Some(Err(rejection)) => {
                 // The request was rejected because a limit per key, consumer or subject already has its maximum number of
@@ -231,7 +240,7 @@ impl<'a> Simulation<'a> {
             // Release the permit right away, but date the release at the time when the simulated call would end. Window limits
             // use that time to decide how long they count the call.
             Some(Ok(CommandOutcome::Granted(grant))) => {
-                self.copy
+                self.scaled_limiter
                     .release_ahead(grant.permit, self.now.after(self.scaled_duration(group.call_duration)));
             }
             _ => {}
@@ -242,7 +251,7 @@ impl<'a> Simulation<'a> {
     /// Takes the slots that the calls need, and returns how long until the last call is done.
     fn take_slots(&mut self, group: &CallGroup, calls: u64) -> Nanos {
         // Spread the calls evenly over their slots. A partial chunk may put fewer calls in each slot than a full one.
-        let calls_per_slot = calls.div_ceil(self.slots_for(group, calls));
+        let calls_per_slot = calls.div_ceil(group.slots_for(calls));
         for pool in &group.pools {
             let slots = calls.div_ceil(calls_per_slot);
             self.pools[*pool].take(slots, group.call_duration, calls_per_slot, self.now.cluster);
@@ -259,8 +268,11 @@ impl<'a> Simulation<'a> {
     /// dispatch tolerance by a factor, so the duration is multiplied by the same factor as the tolerance.
     fn scaled_duration(&self, call_duration: Nanos) -> Nanos {
         let tolerance = self.original.effective.dispatch_tolerance.0;
-        let scaled_tolerance =
-            self.copy.resources.get(self.name).map_or(0, |state| state.effective.dispatch_tolerance.0);
+        let scaled_tolerance = self
+            .scaled_limiter
+            .resources
+            .get(self.name)
+            .map_or(0, |state| state.effective.dispatch_tolerance.0);
         Nanos(call_duration.0.saturating_mul(scaled_tolerance.checked_div(tolerance).unwrap_or(1)))
     }
 

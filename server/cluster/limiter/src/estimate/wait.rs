@@ -38,7 +38,7 @@ impl Simulation<'_> {
 
     /// Chooses how long the group waits when none of its calls fits now: until its whole next chunk fits, or only a part of it.
     pub fn next_wait(&self, group: &CallGroup) -> Result<Wait, Impossible> {
-        let chunk_size = group.next_chunk();
+        let chunk_size = group.next_chunk_size();
         let one_call = self.wait(group, 1)?;
         let Ok(whole_chunk) = self.wait(group, chunk_size) else { return Ok(one_call) };
 
@@ -69,7 +69,7 @@ impl Simulation<'_> {
     /// Finds the part of the chunk that fits in under half of the whole chunk's wait. Returns that part's wait if its rate is
     /// clearly higher, and otherwise `whole_chunk`.
     fn faster_part_or_whole(&self, group: &CallGroup, whole_chunk: Wait) -> Result<Wait, Impossible> {
-        let chunk_size = group.next_chunk();
+        let chunk_size = group.next_chunk_size();
         let half_span = Nanos(whole_chunk.span.0 / 2);
         let part_size = self.largest_part_where(group, |wait| wait.span < half_span);
         let part_wait = self.wait(group, part_size)?;
@@ -82,7 +82,7 @@ impl Simulation<'_> {
 
     /// The largest part of the group's next chunk whose wait is acceptable. At least one call.
     fn largest_part_where(&self, group: &CallGroup, is_acceptable: impl Fn(&Wait) -> bool) -> u64 {
-        greatest_where(1, group.next_chunk(), |calls| {
+        greatest_where(1, group.next_chunk_size(), |calls| {
             self.wait(group, calls).is_ok_and(|wait| is_acceptable(&wait))
         })
     }
@@ -90,7 +90,7 @@ impl Simulation<'_> {
     /// How long until this many calls can be granted together.
     pub fn wait(&self, group: &CallGroup, calls: u64) -> Result<Wait, Impossible> {
         let acquire = Command::from(group.as_one_request(calls));
-        let slots = self.slots_for(group, calls);
+        let slots = group.slots_for(calls);
         let mut total = Nanos::ZERO;
         let mut longest = Wait { span: Nanos::ZERO, bottleneck: None };
         // Advance by the longest wait, then check again: a limit that had room before the wait may have none after it.
@@ -127,18 +127,13 @@ impl Simulation<'_> {
 
     /// Whether this many calls can be granted together now.
     pub fn fits(&self, group: &CallGroup, calls: u64) -> bool {
-        let slots = self.slots_for(group, calls);
+        let slots = group.slots_for(calls);
         let now = self.now.cluster;
         let has_free_slots =
             |pool: &usize| self.pools[*pool].earliest(slots, group.call_duration, now) == Some(now);
         // `refuse` is a dry run, which returns `None` if the request would be granted.
         group.pools.iter().all(has_free_slots)
-            && self.copy.refuse(self.now, &Command::from(group.as_one_request(calls))).is_none()
-    }
-
-    /// How many slots this many calls take.
-    pub fn slots_for(&self, group: &CallGroup, calls: u64) -> u64 {
-        calls.div_ceil(group.calls_per_slot).max(1)
+            && self.scaled_limiter.refuse(self.now, &Command::from(group.as_one_request(calls))).is_none()
     }
 
     fn is_sliding_window(&self, wait: &Wait) -> bool {
@@ -150,7 +145,7 @@ impl Simulation<'_> {
     /// How long after `at` the simulated limiter would grant the request, ignoring slots. `refuse` is a dry run that returns the
     /// denial or error, or `None` if the request would be granted.
     fn wait_for_limits(&self, acquire: &Command, at: Stamp) -> Result<Wait, Impossible> {
-        match self.copy.refuse(at, acquire) {
+        match self.scaled_limiter.refuse(at, acquire) {
             Some(Ok(CommandOutcome::Denied(denial))) => match denial.retry_after {
                 Some(span) => Ok(Wait { span: span.max(Nanos(1)), bottleneck: Bottleneck::of(&denial) }),
                 None => Err(self.explain_endless_denial(&denial)),

@@ -116,14 +116,14 @@ impl Model {
             Action::Extend { holder_index, lease } => {
                 if let Some((index, holder)) = self.pick_holder(&holder_index) {
                     let reclaim_at = holder.reclaim_at.max(self.now + lease);
-                    assert!(self.slots.extend(index, holder.permit, ClusterTime(reclaim_at)));
+                    assert!(self.slots.set_reclaim_at(index, holder.permit, ClusterTime(reclaim_at)));
                     self.holders.insert(index, Holder { reclaim_at, ..holder });
                 }
             }
             Action::UseByNonHolder { index } => {
                 let non_holder = PermitId(u64::MAX);
                 assert!(!self.slots.free(index, non_holder));
-                assert!(!self.slots.extend(index, non_holder, ClusterTime(u64::MAX)));
+                assert!(!self.slots.set_reclaim_at(index, non_holder, ClusterTime(u64::MAX)));
             }
             Action::ChangeLimit { slots, counts_after } => {
                 self.limit = concurrency(slots, counts_after);

@@ -10,6 +10,7 @@ use std::{borrow::Cow, ops::RangeInclusive};
 
 use super::{
     evaluate::evaluate,
+    gate,
     headroom::Headroom,
     request::{self, CallLabels, Demands},
 };
@@ -210,7 +211,7 @@ pub(crate) fn choose_key(
         let has_per_key_limit =
             demands.iter().any(|demand| resource.limits[demand.limit].scope == Scope::Key);
         // Check whether anything other than a limit, such as a pause, blocks this key.
-        let gate = request::gate_for(state, acquire, key, now.cluster);
+        let gate = gate::for_request(state, acquire, key, now.cluster);
         // If no limit counts per key, all keys that are usable now are equivalent, so stop at the first.
         let can_stop = !has_per_key_limit && gate == Gate::Open;
         match evaluate(state, &mut demands, budget_context.as_ref(), gate, now) {

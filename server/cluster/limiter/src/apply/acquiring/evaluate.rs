@@ -6,7 +6,10 @@
 
 use super::request::Demand;
 use crate::{
-    apply::{budgets::BudgetContext, feedback::use_by_others},
+    apply::{
+        budgets::{BudgetContext, BudgetWait},
+        feedback::use_by_others,
+    },
     counter::{RateCounter, Slots},
     model::{
         BudgetCause, ClusterTime, Concurrency, Denial, DenialReason, ExhaustedLimit, Label, Nanos, Stamp,
@@ -81,8 +84,11 @@ fn mark_fitting_demands(
         let mut budget_wait = budget_context.and_then(|budgets| budgets.wait(state, demand, now));
         demand.fits = room_in.is_zero() && budget_wait.is_none();
         if is_budget_closed {
-            let allowed_in = budget_wait.map_or(Nanos::ZERO, |(allowed_in, _)| allowed_in);
-            budget_wait = Some((budget_opens_in.max(allowed_in), BudgetCause::Schedule));
+            let allowed_in = budget_wait.map_or(Nanos::ZERO, |wait| wait.allowed_in);
+            budget_wait = Some(BudgetWait {
+                allowed_in: budget_opens_in.max(allowed_in),
+                cause: BudgetCause::Schedule,
+            });
         }
         let blocks_request = !demand.fits || budget_wait.is_some();
         if blocks_request && !state.effective.limits[demand.limit].shadow {
@@ -198,7 +204,7 @@ fn time_until_all_allow(
             }
             further_wait = further_wait.max(time_until_room(state, demand, at));
             if let Some(budgets) = budget_context
-                && let Some((allowed_in, _)) = budgets.wait(state, demand, at)
+                && let Some(BudgetWait { allowed_in, .. }) = budgets.wait(state, demand, at)
             {
                 further_wait = further_wait.max(allowed_in);
             }
@@ -215,17 +221,17 @@ fn time_until_all_allow(
     total_wait
 }
 
-/// Builds the entry for one exhausted limit in a denial. `room_in` is the time until the limit itself has room. `budget` is set
-/// if budgets block the request, and holds that wait and its cause.
+/// Builds the entry for one exhausted limit in a denial. `room_in` is the time until the limit itself has room.
 fn describe_exhausted(
     state: &ResourceState,
     demand: &Demand,
     room_in: Nanos,
-    budget: Option<(Nanos, BudgetCause)>,
+    budget_wait: Option<BudgetWait>,
     now: Stamp,
 ) -> ExhaustedLimit {
     let limit = &state.effective.limits[demand.limit];
-    let (allowed_in, cause) = budget.unzip();
+    let allowed_in = budget_wait.map_or(Nanos::ZERO, |wait| wait.allowed_in);
+    let cause = budget_wait.map(|wait| wait.cause);
     let is_blocked_by_vendor =
         !state.limits[demand.limit].reported.held_for(&demand.scope_value, now.cluster).is_zero();
     ExhaustedLimit {
@@ -237,7 +243,7 @@ fn describe_exhausted(
         amount: state.amount(demand.limit, &demand.scope_value, now.cluster),
         available: available(state, demand, now),
         requested: demand.amount,
-        retry_after: room_in.max(allowed_in.unwrap_or(Nanos::ZERO)),
+        retry_after: room_in.max(allowed_in),
         // Blame a budget only if the limit itself has room, or if the budget is outside its scheduled hours.
         budget: cause.filter(|cause| room_in.is_zero() || *cause == BudgetCause::Schedule),
     }

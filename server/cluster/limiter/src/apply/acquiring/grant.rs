@@ -1,29 +1,34 @@
 //! Applies a grant: debits every limit that has room, and stores the permit if its cost can be corrected or its lease renewed
 //! later.
 //!
-//! A *demand* is the amount that the request needs from one limit. This file checks the cluster's bounds and builds the grant,
-//! and `grant/debit.rs` changes the counters.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
+//! This file checks the cluster's bounds, and runs the steps in order: `grant/new_permit.rs` decides when the permit ends,
+//! `grant/debit.rs` changes the counters, and `grant/reply.rs` builds the client's reply.
 
 mod debit;
+mod new_permit;
+mod reply;
 
-use smallvec::SmallVec;
-
-use self::debit::{NewPermit, debit_limits};
+use self::{
+    debit::debit_limits,
+    new_permit::{NewPermit, needs_lease},
+};
 use super::{
     acquire::Plan,
-    evaluate,
     request::{CallLabels, Demand},
 };
 use crate::{
-    apply::{Limiter, feedback::call_events, monitoring::last_entry::granted_call, operations},
+    apply::{
+        Limiter,
+        feedback::call_events,
+        monitoring::last_entry::{LastEntry, granted_call},
+        operations,
+    },
     model::{
-        Acquire, COALESCED_LEASE_DEFAULT, ClusterTime, CommandError, CommandOutcome, CommandResult, Grant,
-        LimitUsage, LogVersion, Nanos, PermitId, Resource, Scope, Slot, Stamp, TokenId, TokenQuota,
+        Acquire, CircuitChange, ClusterTime, CommandError, CommandOutcome, CommandResult, Grant, LogVersion,
+        PermitId, Scope, Stamp, TokenId, TokenQuota,
     },
     state::{
-        Counters, Fingerprint, GrantedCall, Hold, MAX_LEASED_IN_ALL, MAX_REQUEST_IDS, MAX_SETTLEABLE, Permit,
+        Counters, Fingerprint, GrantedCall, MAX_LEASED_IN_ALL, MAX_REQUEST_IDS, MAX_SETTLEABLE, Permit,
         Permits, RememberedGrant, ResourceState, counter_params_of,
     },
 };
@@ -46,106 +51,43 @@ impl Limiter {
     /// is the request as it applies to the chosen resource.
     fn grant_choice(&mut self, original: &Acquire, acquire: &Acquire, plan: &mut Plan) -> CommandResult {
         let now = self.now;
-        let demands = &mut plan.demands;
+        let log_version = self.log_version;
 
         // Check the bounds on counters and leases before anything is debited.
-        self.admit_counters(acquire, demands)?;
+        self.admit_counters(acquire, &mut plan.demands)?;
         let lease_quota = self.share(acquire.team, MAX_LEASED_IN_ALL as u64);
         let coalesce_key = self.team_coalesce_key(acquire);
         // For speed, call `at_mut` only once: each call checks whether a snapshot shares the resource, to copy it on write.
         let state = self.resources.at_mut(plan.position);
-        // A permit needs a lease if it holds a slot, or if identical requests may wait for its result (it is coalesced).
-        let is_coalesced = coalesce_key.is_some();
-        let leased = is_coalesced || demands.iter().any(|demand| is_enforced_slot(&state.effective, demand));
+        let leased = needs_lease(&state.effective, acquire, &plan.demands);
         if leased {
             check_room_for_lease(&self.permits, acquire.team, lease_quota)?;
         }
-        // Note the counters' memory use, so that the cluster-wide total can be adjusted by the difference.
         let memory_before = state.counter_memory();
-        if let Err(error) = make_room_for_counters(state, demands, now) {
+        if let Err(error) = make_room_for_counters(state, &mut plan.demands, now) {
             // The attempt may have dropped idle counters.
             self.counter_bytes.change(memory_before, state.counter_memory());
             return Err(error);
         }
 
-        // Choose the permit's id and its end.
+        // Debit the limits, and account for the memory of new counters.
         self.permits_granted += 1;
         let id = PermitId(self.permits_granted);
-        let mut lease = lease_duration(&state.effective, demands, acquire.lease);
-        if lease.is_none() && is_coalesced {
-            lease = Some(acquire.lease.unwrap_or(COALESCED_LEASE_DEFAULT));
-        }
-        let mut new_permit = NewPermit::new(id, &state.effective, lease, leased, demands.len(), now.cluster);
-
-        // Debit the limits, and account for the memory of new counters.
-        debit_limits(state, &acquire.consumer, demands, &mut new_permit, self.log_version, now);
-        let NewPermit { lease_end, ends_at, needs_record, debits, holds, .. } = new_permit;
+        let mut new_permit =
+            NewPermit::new(id, &state.effective, acquire, &plan.demands, leased, now.cluster);
+        debit_limits(state, &acquire.consumer, &plan.demands, &mut new_permit, log_version, now);
         // All counters of a resource are charged to the team that last added one.
         if acquire.team.is_some() && state.counter_memory().bytes > memory_before.bytes {
             state.memory_charged_to = acquire.team;
         }
         self.counter_bytes.change(memory_before, state.counter_memory());
-        // A resource that was created from a template is removed when idle, so note its use.
-        if let Some(instance) = &mut state.instance {
-            instance.used_at = now.cluster;
-        }
 
-        // Count the grant in the statistics, the circuit breakers and the restrictions.
-        self.last_entry.record_quota_usage(acquire, &state.effective, demands, now.cluster);
-        self.last_entry.calls.push(granted_call(acquire, &state.effective, demands, now.cluster));
-        let cost = operations::cost(&state.effective, acquire);
-        let granted = GrantedCall { permit: id, cost, lease_end: leased.then_some(lease_end) };
-        let circuit_changes = state.conditions.record_grant(
-            &state.effective,
-            &plan.key,
-            granted,
-            self.log_version,
-            now.cluster,
-        );
-        let caller = CallLabels::from_request(acquire, &plan.key);
-        charge_restrictions(state, &caller, id, cost, self.log_version, now.cluster);
-        if self.log_version >= LogVersion::CONTROLLER_RESTRICTS {
-            self.last_entry.call_events.push(call_events::granted(state, &caller, id, cost, now));
-        }
-
-        let grant = Grant {
-            permit: id,
-            key: std::mem::take(&mut plan.key),
-            use_within: use_within(&state.effective, demands, self.log_version),
-            lease: if leased { lease } else { None },
-            slots: granted_slots(state, demands, &holds, id),
-            usage: usage_after_debit(state, demands, now),
-            replayed: false,
-            alternative: plan.alternative,
-        };
-
-        if needs_record {
-            let permit = Permit {
-                // Share the definition's copy of the name, so that the request's copy can be freed.
-                resource: state.effective.name.clone(),
-                granted_at: now.cluster,
-                ends_at,
-                leased,
-                operation: acquire.operation.clone(),
-                key: grant.key.clone(),
-                consumer: acquire.consumer.clone(),
-                subject: acquire.subject.clone(),
-                amounts: acquire.amounts.clone(),
-                debits,
-                holds,
-                request_id: acquire.request_id.clone(),
-                coalesce_key,
-                reported: false,
-                team: acquire.team,
-                endpoint: acquire.endpoint.clone(),
-                chose_key: self.log_version >= LogVersion::REJECTED_KEYS_REST && acquire.key != grant.key,
-                call_id: None,
-                is_unanswered: false,
-                silent_since: None,
-            };
-            if let Some(key) = &permit.coalesce_key {
-                state.coalesced.begin(key.clone(), id, permit.reclaimed_at());
-            }
+        let circuit_changes =
+            record_grant(state, acquire, plan, &new_permit, &mut self.last_entry, log_version, now);
+        let grant = reply::build(state, plan, &new_permit, log_version, now);
+        if new_permit.needs_record {
+            let permit =
+                new_permit.into_record(&state.effective, acquire, &grant.key, coalesce_key, log_version);
             store_permit(state, &mut self.permits, id, permit);
             self.evict_excess_permits(acquire.team);
         }
@@ -184,6 +126,36 @@ fn check_room_for_lease(permits: &Permits, team: Option<TokenId>, quota: u64) ->
     Ok(())
 }
 
+/// Counts a grant in the statistics, the circuit breakers and the restrictions. Returns the circuits that changed state.
+fn record_grant(
+    state: &mut ResourceState,
+    acquire: &Acquire,
+    plan: &Plan,
+    new_permit: &NewPermit,
+    last_entry: &mut LastEntry,
+    log_version: LogVersion,
+    now: Stamp,
+) -> Vec<CircuitChange> {
+    // A resource that was created from a template is removed when idle, so note its use.
+    if let Some(instance) = &mut state.instance {
+        instance.used_at = now.cluster;
+    }
+
+    let NewPermit { id, leased, lease_end, .. } = *new_permit;
+    last_entry.record_quota_usage(acquire, &state.effective, &plan.demands, now.cluster);
+    last_entry.calls.push(granted_call(acquire, &state.effective, &plan.demands, now.cluster));
+    let cost = operations::cost(&state.effective, acquire);
+    let granted = GrantedCall { permit: id, cost, lease_end: leased.then_some(lease_end) };
+    let circuit_changes =
+        state.conditions.record_grant(&state.effective, &plan.key, granted, log_version, now.cluster);
+    let caller = CallLabels::from_request(acquire, &plan.key);
+    charge_restrictions(state, &caller, id, cost, log_version, now.cluster);
+    if log_version >= LogVersion::CONTROLLER_RESTRICTS {
+        last_entry.call_events.push(call_events::granted(state, &caller, id, cost, now));
+    }
+    circuit_changes
+}
+
 /// Counts a grant against the pauses and reduced rates that apply to its call.
 fn charge_restrictions(
     state: &mut ResourceState,
@@ -204,8 +176,12 @@ fn charge_restrictions(
     }
 }
 
-/// Stores a permit. If the resource then has too many permits without a lease, evicts the oldest of them.
+/// Stores a permit, and makes identical requests wait for its call. If the resource then has too many permits without a lease,
+/// evicts the oldest of them.
 fn store_permit(state: &mut ResourceState, permits: &mut Permits, id: PermitId, permit: Permit) {
+    if let Some(key) = &permit.coalesce_key {
+        state.coalesced.begin(key.clone(), id, permit.reclaimed_at());
+    }
     if permit.leased {
         state.leased.insert(id, ());
     } else {
@@ -249,82 +225,4 @@ fn make_room_for_counters(
         demand.fits = admitted;
     }
     Ok(())
-}
-
-/// Whether the demand is for a slot of an enforced concurrency limit. Only such slots are reported to the client.
-fn is_enforced_slot(resource: &Resource, demand: &Demand) -> bool {
-    let limit = &resource.limits[demand.limit];
-    !limit.shadow && limit.kind.concurrency().is_some()
-}
-
-/// The duration of a new permit's lease: `requested` if it is set, or else the smallest default among the concurrency limits that
-/// apply. Shadow limits (counted but not enforced) are considered only if no enforced concurrency limit applies. The lease is
-/// then capped at their maximum.
-fn lease_duration(resource: &Resource, demands: &[Demand], requested: Option<Nanos>) -> Option<Nanos> {
-    let held = demands.iter().filter(|demand| demand.fits);
-    let concurrency = |demand: &Demand| resource.limits[demand.limit].kind.concurrency();
-    let enforced = held.clone().filter(|demand| is_enforced_slot(resource, demand)).filter_map(concurrency);
-    match enforced.map(|limit| limit.lease_default).min() {
-        Some(smallest) => Some(requested.unwrap_or(smallest)),
-        None => held
-            .filter_map(concurrency)
-            .map(|limit| requested.unwrap_or(limit.lease_default).min(limit.lease_max))
-            .min(),
-    }
-}
-
-/// How soon after the grant the call must reach the vendor: the resource's dispatch tolerance. Returns `None`, for no deadline,
-/// if no enforced rate limit applies, or if the tolerance is zero, which no call could meet.
-fn use_within(resource: &Resource, demands: &[Demand], log_version: LogVersion) -> Option<Nanos> {
-    if resource.dispatch_tolerance.is_zero() {
-        return None;
-    }
-    for demand in demands {
-        let limit = &resource.limits[demand.limit];
-        // In older log versions, only windows set a deadline, and buckets did not.
-        let needs_deadline = if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
-            limit.kind.concurrency().is_none()
-        } else {
-            limit.kind.is_window()
-        };
-        if needs_deadline && !limit.shadow {
-            return Some(resource.dispatch_tolerance);
-        }
-    }
-    None
-}
-
-/// The slots that the grant reports to the client.
-fn granted_slots(
-    state: &ResourceState,
-    demands: &[Demand],
-    holds: &[Hold],
-    permit: PermitId,
-) -> SmallVec<[Slot; 1]> {
-    let mut slots = SmallVec::new();
-    for demand in demands.iter().filter(|demand| is_enforced_slot(&state.effective, demand)) {
-        let id = state.limits[demand.limit].id;
-        let Some(hold) = holds.iter().find(|hold| hold.limit == id) else { continue };
-        let limit = state.effective.limits[demand.limit].name.clone();
-        // The generation must grow with each new holder of the slot, as permit ids do.
-        let generation = if crate::seeded_bug!("generation-in-a-byte") { permit.0 & 0xff } else { permit.0 };
-        slots.push(Slot { limit, index: hold.index, generation });
-    }
-    slots
-}
-
-/// The usage of each limit after the debit.
-fn usage_after_debit(state: &ResourceState, demands: &[Demand], now: Stamp) -> SmallVec<[LimitUsage; 4]> {
-    let mut usage = SmallVec::with_capacity(demands.len());
-    for demand in demands {
-        let limit = &state.effective.limits[demand.limit];
-        usage.push(LimitUsage {
-            limit: limit.name.clone(),
-            amount: state.amount(demand.limit, &demand.scope_value, now.cluster),
-            available: evaluate::available(state, demand, now),
-            shadow: limit.shadow,
-            would_deny: !demand.fits,
-        });
-    }
-    usage
 }

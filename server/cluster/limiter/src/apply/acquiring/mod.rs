@@ -4,6 +4,7 @@ pub(super) mod acquire;
 pub(super) mod alternatives;
 pub(super) mod denial_debits;
 pub(super) mod evaluate;
+pub(super) mod gate;
 pub(super) mod grant;
 pub(super) mod headroom;
 pub(super) mod request;

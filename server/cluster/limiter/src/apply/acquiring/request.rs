@@ -1,7 +1,6 @@
 //! Validates a request against its resource, and finds the limits that apply and the amount to debit from each.
 //!
-//! A *dimension* is a named unit that a limit counts instead of the cost, such as `input_tokens`. A *gate* says whether something
-//! other than a limit, such as a pause, blocks a call.
+//! A *dimension* is a named unit that a limit counts instead of the cost, such as `input_tokens`.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +13,9 @@ use crate::{
     },
     counter::most,
     model::{
-        Acquire, CallScope, ClusterTime, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource,
-        Scope, Violation,
+        Acquire, CallScope, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource, Scope, Violation,
     },
-    state::{Gate, Permit, ResourceState, ScopedCall},
+    state::{Permit, ScopedCall},
 };
 
 /// The amount that a request needs from one counter of one limit.
@@ -32,6 +30,14 @@ pub(crate) struct Demand {
     /// Whether the limit has room for the amount. A request is granted even if a shadow limit, which is counted but not enforced,
     /// has no room.
     pub fits: bool,
+}
+
+impl Demand {
+    /// Whether the demand is for a slot of an enforced concurrency limit. Only such slots are reported to the client.
+    pub(crate) fn is_enforced_slot(&self, resource: &Resource) -> bool {
+        let limit = &resource.limits[self.limit];
+        !limit.shadow && limit.kind.concurrency().is_some()
+    }
 }
 
 /// One demand per limit that applies. Up to four are stored inline, so most requests do not allocate.
@@ -112,36 +118,6 @@ impl<'a> CallLabels<'a> {
             Scope::Subject => self.subject,
         };
         (!value.is_empty()).then(|| value.clone())
-    }
-}
-
-/// Whether the first try of a call may be made now, regardless of limits. Its API key must be usable, and neither a vendor's
-/// `Retry-After` nor a restriction may delay the call.
-pub(crate) fn gate(state: &ResourceState, caller: &CallLabels, now: ClusterTime) -> Gate {
-    let is_retry = false;
-    state.gate(caller.key, now).and(group_gate(state, caller, is_retry, now))
-}
-
-/// Like [`gate`], for a request that may be a retry.
-pub(crate) fn gate_for(state: &ResourceState, acquire: &Acquire, key: &Label, now: ClusterTime) -> Gate {
-    let is_retry = acquire.call_id.is_some();
-    state.gate(key, now).and(group_gate(state, &CallLabels::from_request(acquire, key), is_retry, now))
-}
-
-/// Whether a `Retry-After` or a restriction delays the call because it belongs to a group, such as all calls to one endpoint.
-/// They are stored in `restrictions`, or in `refused` before log version 6.
-pub(crate) fn group_gate(
-    state: &ResourceState,
-    caller: &CallLabels,
-    is_retry: bool,
-    now: ClusterTime,
-) -> Gate {
-    if !state.restrictions.is_empty() {
-        state.restrictions.gate(&caller.scope_with_endpoint(), is_retry, now)
-    } else if !state.legacy_refused.is_empty() {
-        state.legacy_refused.gate(&caller.scope(), now)
-    } else {
-        Gate::Open
     }
 }
 

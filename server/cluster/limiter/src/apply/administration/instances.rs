@@ -84,7 +84,7 @@ impl Limiter {
 
     /// The state that a command would find for `name`: with pending template changes applied, or as a new instance. Stores
     /// nothing.
-    pub(crate) fn current(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
+    pub(crate) fn up_to_date_state(&self, name: &ResourceName) -> Option<Cow<'_, ResourceState>> {
         match self.with_pending_changes(name) {
             Some(state) => Some(state),
             None if name.is_template() => None,
@@ -120,7 +120,7 @@ impl Limiter {
         let names_under_template =
             self.resources.names_after(Some(name)).take_while(|other| name.is_template_for(other));
         for candidate in std::iter::once(name).chain(names_under_template) {
-            if let Some(state) = self.current(candidate)
+            if let Some(state) = self.up_to_date_state(candidate)
                 && state.template() == Some(&template.effective.name)
                 && !state.equals_new_instance(template, self.now)
             {
@@ -280,13 +280,13 @@ impl Limiter {
             && state.equals_new_instance(template, now)
             && !self.invalidations.is_watched(&name, now.cluster)
         {
-            self.discard(&name);
+            self.remove_resource(&name);
             self.last_entry.changed_instances.push(name);
         } else {
             instance.postpone_check(rules, state.in_use_for(now), now.cluster);
             let mut state = state.clone();
             state.instance = Some(instance);
-            self.store(state);
+            self.store_resource(state);
         }
     }
 
@@ -309,10 +309,10 @@ impl Limiter {
         });
         match followed.collect::<Option<Vec<_>>>() {
             Some(closed_circuits) => {
-                self.store(state);
+                self.store_resource(state);
                 self.note_circuit_changes(closed_circuits.into_iter().flatten());
             }
-            None => self.discard(name),
+            None => self.remove_resource(name),
         }
         self.last_entry.changed_instances.push(name.clone());
     }
@@ -332,7 +332,7 @@ impl Limiter {
             self.check_room_for_instance(template, team)?;
             let mut instance = template.instantiate(name, self.definitions_stored, self.now.cluster);
             instance.created_by = team;
-            self.store(instance);
+            self.store_resource(instance);
         }
         Ok(())
     }

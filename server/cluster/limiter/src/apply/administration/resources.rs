@@ -98,7 +98,7 @@ impl Limiter {
 
         if name.is_template() {
             let event = TemplateEvent::Deleted(successor.cloned().map(Shared::new));
-            self.discard(name);
+            self.remove_resource(name);
             self.queue_template_change(name, event);
             return Ok(CommandOutcome::Deleted);
         }
@@ -106,9 +106,9 @@ impl Limiter {
             Some(template) => {
                 let mut instance = state.clone();
                 instance.join(template, self.definitions_stored, &self.permits, self.log_version, self.now);
-                self.store(instance);
+                self.store_resource(instance);
             }
-            None => self.discard(name),
+            None => self.remove_resource(name),
         }
         Ok(CommandOutcome::Deleted)
     }
@@ -176,11 +176,11 @@ impl Limiter {
         if name.is_template() {
             self.queue_template_change(&name, TemplateEvent::Defined(Shared::new(state.clone())));
         }
-        self.store(state);
+        self.store_resource(state);
     }
 
     /// Adds a resource, or replaces the one of that name, and updates the indexes.
-    pub(crate) fn store(&mut self, state: ResourceState) {
+    pub(crate) fn store_resource(&mut self, state: ResourceState) {
         let state = Shared::new(state);
         if let Some(old) = self.resources.insert(state.clone()) {
             self.remove_from_indexes(&old);
@@ -189,7 +189,7 @@ impl Limiter {
     }
 
     /// Removes a resource with its permits and cached results. Takes time proportional to the number of its permits.
-    pub(crate) fn discard(&mut self, name: &ResourceName) {
+    pub(crate) fn remove_resource(&mut self, name: &ResourceName) {
         let Some(state) = self.resources.remove(name) else { return };
         self.remove_from_indexes(&state);
         forget_results(&mut self.result_ends, name, &state);

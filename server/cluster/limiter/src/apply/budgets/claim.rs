@@ -4,7 +4,7 @@
 //! A *budget* gives a group of consumers a share of a limit. For example, if another budget has 30 unused calls reserved and the
 //! limit has 40 left, a consumer without a reserve may take only 10.
 //!
-//! `ceiling_wait` reads the budget's own counter. `reserve_wait` searches forward in time: it tests a moment with
+//! `wait_for_ceiling` reads the budget's own counter. `wait_for_reserves` searches forward in time: it tests a moment with
 //! `reserves_allow`, and skips ahead by `next_check_in` until the test passes.
 //!
 //! A budget's `Share` has two counters: `used` counts against its ceiling, and `reserve_used` against its reserve. Amounts are
@@ -16,7 +16,7 @@ use super::BudgetContext;
 use crate::{
     apply::acquiring::request::Demand,
     counter::{CounterParams, RateCounter, aligned_with_limit, parts_per_unit, share_parts},
-    model::{Budget, Concurrency, LimitKind, Nanos, Resource, Stamp, WallTime},
+    model::{Budget, BudgetName, Concurrency, LimitKind, Nanos, Resource, Stamp, WallTime},
     state::{Counters, LimitState, ResourceState, Share},
 };
 
@@ -64,9 +64,9 @@ impl<'a> Claim<'a> {
         Claim { counter_override: Some(whole), ..self }
     }
 
-    /// Whether the consumer's budget has a share of the limit.
-    pub(crate) fn has_share(&self) -> bool {
-        self.own_share.is_some()
+    /// The name of the consumer's budget, if that budget has a share of the limit.
+    pub(crate) fn own_budget(&self) -> Option<&'a BudgetName> {
+        self.own_share.map(|share| &share.budget)
     }
 
     /// How long until the reserve of the consumer's budget has room for the requested amount. `None` if it
@@ -75,7 +75,7 @@ impl<'a> Claim<'a> {
         if self.fits_own_reserve(time) {
             return Some(Nanos::ZERO);
         }
-        let wait = self.own_reserve_wait(time);
+        let wait = self.own_reserve_room_in(time);
         if wait < NEVER { Some(wait) } else { None }
     }
 
@@ -87,7 +87,7 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until the requested amount fits under the ceiling of the consumer's budget.
-    pub(crate) fn ceiling_wait(&self, time: Stamp) -> Nanos {
+    pub(crate) fn wait_for_ceiling(&self, time: Stamp) -> Nanos {
         let Some(share) = self.own_share else { return Nanos::ZERO };
         match &share.used {
             Counters::Slots(_) => self.slots_wait(share, &share.ceiling, time),
@@ -97,7 +97,7 @@ impl<'a> Claim<'a> {
 
     /// How long until the requested amount fits, either in the reserve of the consumer's budget or in the part
     /// of the limit that other budgets do not reserve.
-    pub(crate) fn reserve_wait(&self, time: Stamp) -> Nanos {
+    pub(crate) fn wait_for_reserves(&self, time: Stamp) -> Nanos {
         if crate::seeded_bug!("reserve-ignored") || self.other_reserves().next().is_none() {
             return Nanos::ZERO;
         }
@@ -115,7 +115,7 @@ impl<'a> Claim<'a> {
     /// Returns how long after `time` to check a request again that is blocked because other budgets reserve the remaining capacity.
     /// The request cannot be granted sooner, but may still be blocked then.
     fn next_check_in(&self, time: Stamp) -> Nanos {
-        let longest_wait = self.own_reserve_wait(time).min(self.reserves_change_in(time));
+        let longest_wait = self.own_reserve_room_in(time).min(self.reserves_change_in(time));
         let wait = match self.params.kind {
             LimitKind::TokenBucket(_) => self.bucket_room_in(time, longest_wait),
             _ => self.window_or_slot_room_in(time).min(longest_wait),
@@ -175,7 +175,7 @@ impl<'a> Claim<'a> {
     }
 
     /// How long until the reserve of the consumer's budget has room for the whole requested amount.
-    fn own_reserve_wait(&self, time: Stamp) -> Nanos {
+    fn own_reserve_room_in(&self, time: Stamp) -> Nanos {
         let Some(share) = self.own_share else { return NEVER };
         let Some(reserve) = &share.reserve else { return NEVER };
         match &share.used {

@@ -193,8 +193,7 @@ impl LimitState {
         let Debited { scope_value, debit, budget, .. } = debited;
 
         // Correct the limit's own counter first, because a reserve gets back no more than the limit does.
-        // That counter defines the window, so it is not aligned with any other.
-        let unaligned = LimitCounter { params, counter: None };
+        let unaligned = LimitCounter::unaligned(params);
         let refunded_parts = unaligned.change(counters, scope_value, params, now, |counter, params| {
             let before = counter.parts_left(params, now);
             settlement.settle(counter, params, debit, now);
@@ -248,6 +247,11 @@ impl LimitState {
 }
 
 impl<'a> LimitCounter<'a> {
+    /// For a change to the limit's own counter, which defines the window and so is aligned with no other counter.
+    pub(crate) fn unaligned(params: CounterParams<'a>) -> LimitCounter<'a> {
+        LimitCounter { params, counter: None }
+    }
+
     /// The parameters of the counter that tracks a budget's reserve (guaranteed share) or ceiling (maximum share).
     fn params_for(&self, kind: &'a crate::model::LimitKind) -> CounterParams<'a> {
         CounterParams { kind, ..self.params }

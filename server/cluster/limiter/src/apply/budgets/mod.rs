@@ -41,9 +41,7 @@ pub(super) mod usage;
 use self::claim::Claim;
 use super::{acquiring::request::Demand, feedback::use_by_others::Probe, operations};
 use crate::{
-    model::{
-        Acquire, Budget, BudgetCause, BudgetName, Label, Limit, LimitKind, Nanos, Resource, Stamp, Violation,
-    },
+    model::{Acquire, Budget, BudgetCause, Label, Limit, LimitKind, Nanos, Resource, Stamp, Violation},
     state::ResourceState,
 };
 
@@ -54,6 +52,13 @@ pub(super) struct BudgetContext<'a> {
     pub consumer: &'a Label,
     /// The budget that the consumer belongs to.
     pub own: Option<&'a Budget>,
+}
+
+/// How long budgets delay a request, and why.
+#[derive(Clone, Copy)]
+pub(super) struct BudgetWait {
+    pub allowed_in: Nanos,
+    pub cause: BudgetCause,
 }
 
 impl<'a> BudgetContext<'a> {
@@ -74,46 +79,28 @@ impl<'a> BudgetContext<'a> {
     /// Returns how long after `at` the request must wait for budgets, and the cause: the ceiling (maximum share) of its own
     /// budget, or the reserve (guaranteed share) of another budget. Returns `None` if it need not wait. Ignores the budget's
     /// weekly schedule. The wait may be an underestimate, but never an overestimate.
-    pub(super) fn wait(
-        &self,
-        state: &ResourceState,
-        demand: &Demand,
-        at: Stamp,
-    ) -> Option<(Nanos, BudgetCause)> {
+    pub(super) fn wait(&self, state: &ResourceState, demand: &Demand, at: Stamp) -> Option<BudgetWait> {
         let claim = Claim::new(self, state, demand);
-        let ceiling_wait = claim.ceiling_wait(at);
-        let mut reserve_wait = claim.reserve_wait(at);
+        let ceiling_wait = claim.wait_for_ceiling(at);
+        let mut reserve_wait = claim.wait_for_reserves(at);
         // Use by programs outside Tollgate can leave only the reserves of idle budgets. No call would then be sent, so Tollgate
         // would never learn that the vendor has room again. An occasional request therefore passes as a *probe*, which is checked
         // against `probe.own`, a counter with only Tollgate's own use.
         if !reserve_wait.is_zero()
             && let Some(probe) = Probe::of(state, demand, at)
         {
-            let wait_as_probe = claim.with_limit_counter(&probe.own).reserve_wait(at.after(probe.due_in));
+            let wait_as_probe =
+                claim.with_limit_counter(&probe.own).wait_for_reserves(at.after(probe.due_in));
             reserve_wait = reserve_wait.min(probe.due_in + wait_as_probe);
         }
 
         if reserve_wait > ceiling_wait {
-            Some((reserve_wait, BudgetCause::Reserve))
+            Some(BudgetWait { allowed_in: reserve_wait, cause: BudgetCause::Reserve })
         } else if !ceiling_wait.is_zero() {
-            Some((ceiling_wait, BudgetCause::Ceiling))
+            Some(BudgetWait { allowed_in: ceiling_wait, cause: BudgetCause::Ceiling })
         } else {
             None
         }
-    }
-
-    /// Looks up the consumer's budget for one limit. The first value is the budget's name, if the budget has a share of the
-    /// limit. The second is the time until the budget's reserve (guaranteed share) has room for the request, or `None` if it
-    /// never will.
-    pub(super) fn budget_share_and_reserve_wait(
-        &self,
-        state: &ResourceState,
-        demand: &Demand,
-        at: Stamp,
-    ) -> (Option<&'a BudgetName>, Option<Nanos>) {
-        let claim = Claim::new(self, state, demand);
-        let own = if claim.has_share() { self.own } else { None };
-        (own.map(|own| &own.name), claim.covered_in(at))
     }
 
     /// Rejects a request that is too large to ever be granted. It must fit under the ceiling (maximum share) of the consumer's

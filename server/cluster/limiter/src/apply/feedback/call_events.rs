@@ -4,7 +4,7 @@
 //!
 //! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
-use super::{failure_scope::FailureScope, report::ReportedCall};
+use super::{failure_scope::FailureScope, reported_call::ReportedCall};
 use crate::{
     apply::{Limiter, acquiring::request::CallLabels, operations::applies},
     model::{
@@ -43,7 +43,7 @@ pub(crate) fn ended(
     if call.log_version < LogVersion::CONTROLLER_RESTRICTS {
         return None;
     }
-    let predates_operator_change = !call.follows_resume(state);
+    let predates_operator_change = !call.is_after_resource_and_key_change(state);
     if predates_operator_change {
         return None;
     }

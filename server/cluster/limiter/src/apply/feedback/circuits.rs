@@ -1,9 +1,9 @@
 //! Passes the outcome of a call to the circuit breakers of its key and its resource.
 //!
-//! A key is one of the resource's API keys. `report.rs` calls this module when a client reports how its call to the vendor
+//! A key is one of the resource's API keys. `outcome.rs` calls this module when a client reports how its call to the vendor
 //! ended.
 
-use super::report::ReportedCall;
+use super::reported_call::ReportedCall;
 use crate::{
     model::{CallOutcome, CircuitChange, PermitId, Stamp, VendorAnswer},
     state::{EndedCall, Gate, OpenCalls, Permits, ResourceState},
@@ -11,7 +11,7 @@ use crate::{
 
 /// Records the call's outcome in the circuit breakers, and returns the circuits that changed state. `is_retry` means that an
 /// earlier attempt of this call has already failed. `newest_permit` is the most recently granted permit.
-pub(crate) fn count(
+pub(crate) fn record_outcome(
     state: &mut ResourceState,
     permits: &Permits,
     call: &ReportedCall,

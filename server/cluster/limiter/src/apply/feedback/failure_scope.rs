@@ -5,7 +5,7 @@
 //! subject (such as an end user). The vendor's response or preset may say which labels matter. Otherwise they are guessed from
 //! the limits that apply to the call.
 
-use super::{report::ReportedCall, vendor_figures::position};
+use super::{reported_call::ReportedCall, vendor_figures::enforced_limit_index};
 use crate::{
     apply::{acquiring::request::CallLabels, operations::applies},
     model::{CallLabel, CallOutcome, CallScope, Limit, Resource, Scope, VendorAnswer},
@@ -51,7 +51,7 @@ impl FailureScope {
 
     /// The calls to pause if the response asks for a wait, as with `Retry-After`. That is the whole group if it is known to be
     /// affected, and otherwise only the group's calls to the caller's endpoint or operation.
-    pub fn held(&self, caller: &CallLabels) -> CallScope {
+    pub fn calls_to_pause(&self, caller: &CallLabels) -> CallScope {
         if self.is_stated {
             return self.group.clone();
         }
@@ -65,7 +65,7 @@ fn stated_labels(
     call: &ReportedCall,
     answer: &VendorAnswer,
 ) -> Option<Vec<CallLabel>> {
-    let exhausted_limits = answer.exhausted.iter().filter_map(|name| position(state, name));
+    let exhausted_limits = answer.exhausted.iter().filter_map(|name| enforced_limit_index(state, name));
     let exhausted_limits: Vec<_> = exhausted_limits
         .map(|index| &state.effective.limits[index])
         .filter(|limit| may_apply(limit, call))
@@ -98,7 +98,7 @@ fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel
 /// consumer or subject. A limit that depends on the missing label is then assumed to apply.
 fn may_apply(limit: &Limit, call: &ReportedCall) -> bool {
     let are_labels_known = call.stored_permit.is_some();
-    counts(limit, &call.caller, are_labels_known)
+    applies_to_call(limit, &call.caller, are_labels_known)
 }
 
 /// The call properties (operation, consumer or subject) that all of the given limits depend on. For example, if every limit
@@ -114,7 +114,7 @@ pub(crate) fn shared_labels<'a>(mut limits: impl Iterator<Item = &'a Limit>) -> 
 
 /// Whether the limit applies to the call, judging by its operation, consumer and subject, but not its key. Unless
 /// `are_labels_known`, an empty operation, consumer or subject means "unknown", and is assumed to match.
-pub(crate) fn counts(limit: &Limit, caller: &CallLabels, are_labels_known: bool) -> bool {
+pub(crate) fn applies_to_call(limit: &Limit, caller: &CallLabels, are_labels_known: bool) -> bool {
     if !are_labels_known {
         return caller.operation.is_empty() || applies(&limit.operations, caller.operation);
     }
@@ -128,14 +128,14 @@ pub(crate) fn counts(limit: &Limit, caller: &CallLabels, are_labels_known: bool)
 
 /// The normal rates of a group of calls that the vendor refused, from which its reduced rate is computed. They come from the
 /// limits that are specific to an operation, consumer or subject. If no such limit applies, they come from the general limits.
-pub(crate) fn rates<'a>(resource: &'a Resource, call: &ReportedCall, calls: &CallScope) -> Rates<'a> {
+pub(crate) fn normal_rates<'a>(resource: &'a Resource, call: &ReportedCall, calls: &CallScope) -> Rates<'a> {
     let CallScope { key, operation, consumer, subject } = calls;
     // If the call has no operation, `calls.operation` holds its endpoint, which must not be matched against the limits' patterns.
     let operation = if call.caller.operation.is_empty() { call.caller.operation } else { operation };
     let caller = CallLabels { operation, key, consumer, subject, endpoint: call.caller.endpoint };
 
     let are_labels_known = true;
-    let applying = resource.limits.iter().filter(|limit| counts(limit, &caller, are_labels_known));
+    let applying = resource.limits.iter().filter(|limit| applies_to_call(limit, &caller, are_labels_known));
     let specific = applying.clone().filter(|limit| limit.call_labels().next().is_some());
     let counters_per_limit = 1;
     let rates = Rates::by_fastest(

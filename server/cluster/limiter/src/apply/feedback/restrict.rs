@@ -3,7 +3,7 @@
 //! The controller, which runs on the Raft leader, infers restrictions from failed calls and writes them to the log as
 //! `Restrict` commands. The limiter only enforces them.
 
-use super::vendor_figures::position;
+use super::vendor_figures::enforced_limit_index;
 use crate::{
     apply::{
         Limiter,
@@ -36,7 +36,7 @@ impl Limiter {
             Restriction::Slots(reduced) => {
                 let counter =
                     RestrictedCounter { calls: calls.clone(), reduced: reduced.clone(), until: *until };
-                if let Some(limit_index) = position(state, &reduced.limit) {
+                if let Some(limit_index) = enforced_limit_index(state, &reduced.limit) {
                     state.limits[limit_index].restricted_slots.set(counter, now);
                 }
             }

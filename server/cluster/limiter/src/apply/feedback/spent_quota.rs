@@ -4,7 +4,7 @@
 //! The pause covers only the call's operation or endpoint, because standard headers do not say which calls their quota counts.
 //! After the pause, calls resume at the full rate at once, because the vendor has refused nothing.
 
-use super::report::ReportedCall;
+use super::reported_call::ReportedCall;
 use crate::{
     model::{CallScope, LogVersion, Nanos, SpentQuota, Stamp, VendorAnswer},
     state::{Counters, Permit, ResourceState, StatedWait},
@@ -19,7 +19,10 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
     let settings = &state.effective.feedback;
     // Skip the pause if the resource does not trust the vendor's numbers, if an operator has redefined or resumed it since the
     // grant, or if one of its limits already tracks this quota.
-    if settings.trusted_percent == 0 || !call.is_current(state) || is_tracked(state, permit, spent, now) {
+    if settings.trusted_percent == 0
+        || !call.is_after_resource_change(state)
+        || is_tracked(state, permit, spent, now)
+    {
         return;
     }
     let until = now.cluster + spent.resets_in.min(settings.longest_wait);

@@ -6,7 +6,7 @@
 
 use super::{
     failure_scope::{self, FailureScope},
-    report::ReportedCall,
+    reported_call::ReportedCall,
     vendor_block::{self, BlockResult},
 };
 use crate::{
@@ -23,26 +23,14 @@ pub(crate) fn apply(
     now: Stamp,
 ) {
     // Ignore calls that were granted before an operator last redefined or resumed the resource, or resumed the key.
-    if !call.follows_resume(state) {
+    if !call.is_after_resource_and_key_change(state) {
         return;
     }
     // Do not block a limit that is exhausted for only one LLM model, because calls to other models can still succeed.
     let names_limits = !answer.exhausted.is_empty() && !failure_scope::is_of_one_model(call, answer);
     let Some(wait) = answer.wait else {
-        // The response states no wait, so the limits that it names are blocked until they have room.
         if names_limits {
-            let fully_blocked_keys =
-                vendor_block::block_until_room(state, call, answer, now).fully_blocked_keys;
-            // Schedule each such key's gradual return to the full rate.
-            for (key, until) in fully_blocked_keys {
-                state.conditions.ramp_up_after_pause(
-                    &state.effective,
-                    &key,
-                    until,
-                    call.log_version,
-                    now.cluster,
-                );
-            }
+            block_until_room(state, call, answer, now);
         }
         return;
     };
@@ -53,7 +41,7 @@ pub(crate) fn apply(
         return;
     }
     let scope = FailureScope::of(state, call, answer);
-    let calls_to_pause = scope.held(&call.caller);
+    let calls_to_pause = scope.calls_to_pause(&call.caller);
 
     // The wait may concern just this call, such as a write to one locked record. Assume so if the controller has found that for
     // such calls. Also assume it for a retry, whose first attempt has already paused the other calls.
@@ -66,11 +54,20 @@ pub(crate) fn apply(
     }
     // Pause the calls, and plan a ramp: a gradual return to the full rate after the pause.
     let until = now.cluster + wait;
-    let rates = failure_scope::rates(&state.effective, call, &calls_to_pause);
+    let rates = failure_scope::normal_rates(&state.effective, call, &calls_to_pause);
     let ramp = rates.ramp_after_pause(until, now.cluster);
     let wait = StatedWait { until, reason: answer.reason.clone(), ramp };
     if !try_pause_group(state, &calls_to_pause, wait, now.cluster) {
         pause_key(state, call, until, &answer.reason, now.cluster);
+    }
+}
+
+/// Blocks the limits that the response names until they have room. If that stops all calls of a key, also schedules the key's
+/// gradual return to the full rate.
+fn block_until_room(state: &mut ResourceState, call: &ReportedCall, answer: &VendorAnswer, now: Stamp) {
+    let blocked = vendor_block::block_until_room(state, call, answer, now);
+    for (key, until) in blocked.fully_blocked_keys {
+        state.conditions.ramp_up_after_pause(&state.effective, &key, until, call.log_version, now.cluster);
     }
 }
 

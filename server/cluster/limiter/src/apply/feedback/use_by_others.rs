@@ -16,12 +16,12 @@
 //! 3. The probe's figure corrects the counter, and restarts the wait ([`apply_figure`]). A probe that was not sent, or that the
 //!    vendor served without a figure, allows the next probe at once ([`end_probe`]).
 
-use super::report::ReportedCall;
+use super::reported_call::ReportedCall;
 use crate::{
     apply::{
         Limiter,
         acquiring::request::{CallLabels, Demand},
-        waiting::queue_view::Line,
+        waiting::line::Line,
     },
     counter::{CounterParams, RateCounter},
     model::{CallOutcome, Label, LogVersion, Nanos, PermitId, ResourceName, Stamp, VendorAnswer, percent_of},

@@ -2,7 +2,7 @@
 //! granted. After the block, the rate of grants rises gradually, for that limit alone, or for the whole key if all calls of the
 //! key had to wait.
 
-use super::{report::ReportedCall, use_by_others, vendor_figures};
+use super::{reported_call::ReportedCall, use_by_others, vendor_figures};
 use crate::{
     apply::operations::applies,
     model::{
@@ -57,8 +57,10 @@ pub(crate) fn block_exhausted(
     // Keep only the limits that apply to this call: a vendor's response may name both the read and the write limit.
     let applicable: Vec<_> =
         answer.exhausted.iter().filter_map(|name| named_limit(state, call, name)).collect();
-    let has_known_scope =
-        |name| vendor_figures::position(state, name).is_some_and(|index| is_scope_known(state, call, index));
+    let has_known_scope = |name| {
+        vendor_figures::enforced_limit_index(state, name)
+            .is_some_and(|index| is_scope_known(state, call, index))
+    };
     let affects_only_some_calls =
         applicable.iter().all(|limit| limit.is_narrow) && answer.exhausted.iter().all(has_known_scope);
     if applicable.is_empty() || !affects_only_some_calls {
@@ -89,8 +91,7 @@ pub(crate) fn block_until_room(
 ) -> BlockedUntilRoom {
     let is_new_refusal = call.outcome == CallOutcome::Throttled && !call.was_reported;
     let Some((id, permit)) = call.permit.zip(call.stored_permit) else { return BlockedUntilRoom::default() };
-    let predates_operator_change = id.0 <= state.ignore_reports_until;
-    if !is_new_refusal || predates_operator_change {
+    if !is_new_refusal || !call.is_after_resource_change(state) {
         return BlockedUntilRoom::default();
     }
 
@@ -164,7 +165,7 @@ fn is_scope_known(state: &ResourceState, call: &ReportedCall, index: usize) -> b
 
 /// The limit of that name, if it is enforced and applies to the call.
 fn named_limit(state: &ResourceState, call: &ReportedCall, name: &LimitName) -> Option<NamedLimit> {
-    let index = vendor_figures::position(state, name)?;
+    let index = vendor_figures::enforced_limit_index(state, name)?;
     let limit = &state.effective.limits[index];
     let scope_value = call.caller.scope_value(limit.scope)?;
     let is_narrow = !limit.operations.is_empty() || matches!(limit.scope, Scope::Consumer | Scope::Subject);

@@ -21,7 +21,7 @@
 
 use super::{
     legacy_figures,
-    report::ReportedCall,
+    reported_call::ReportedCall,
     use_by_others::{self, Figure},
 };
 use crate::{
@@ -41,11 +41,11 @@ const COUNTERS_MAX: usize = 10_000;
 /// Applies the limit amounts and remaining quotas in a vendor's response.
 pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &VendorAnswer, now: Stamp) {
     let Some(permit) = call.permit else { return };
-    if !call.is_current(state) {
+    if !call.is_after_resource_change(state) {
         return;
     }
     for reported in &answer.limits {
-        let Some(limit_index) = position(state, &reported.limit) else { continue };
+        let Some(limit_index) = enforced_limit_index(state, &reported.limit) else { continue };
         // Skip a limit that does not apply to the call's operation, because some vendors use the same headers for the limits of
         // different operations. Log versions before 4 did not skip it.
         let operation = call.caller.operation;
@@ -103,7 +103,7 @@ fn adopt_amount(
     else {
         return;
     };
-    // `written_definition()` is the definition as the operator wrote it. `definition` is the enforced version, which may already be
+    // `written_definition()` is the definition as the operator wrote it. `effective` is the enforced version, which may already be
     // lowered.
     let defined = &state.written_definition().limits[limit_index].kind;
     let in_force = &state.effective.limits[limit_index].kind;
@@ -215,6 +215,6 @@ fn max_comparable_age(kind: &LimitKind, log_version: LogVersion) -> Option<Nanos
 }
 
 /// The position of the limit, if it is enforced.
-pub(crate) fn position(state: &ResourceState, name: &LimitName) -> Option<usize> {
+pub(crate) fn enforced_limit_index(state: &ResourceState, name: &LimitName) -> Option<usize> {
     state.effective.limits.iter().position(|limit| limit.name == *name && !limit.shadow)
 }

@@ -1,13 +1,13 @@
 //! Lowers the usable slots of a concurrency limit if the vendor seems to refuse calls because too many run at once. Only log
 //! entries before `LogVersion::CONTROLLER_RESTRICTS` use this code, so its behaviour must not change.
 //!
-//! `refused` picks the limit that probably caused a refusal, and passes the evidence to that limit's `legacy_reduced_slots`,
-//! which decides on the number of slots. `served` passes successes to it.
+//! `record_refusal` picks the limit that probably caused a refusal, and passes the evidence to that limit's `legacy_reduced_slots`,
+//! which decides on the number of slots. `record_served` passes successes to it.
 
 use crate::{
     apply::{
         acquiring::request::CallLabels,
-        feedback::{report::ReportedCall, vendor_figures::position},
+        feedback::{reported_call::ReportedCall, vendor_figures::enforced_limit_index},
     },
     counter::Slots,
     model::{CallOutcome, LogVersion, PermitId, Stamp, VendorAnswer},
@@ -29,10 +29,11 @@ struct Pool<'a> {
 }
 
 /// Learns from a call with slots that the vendor has served.
-pub(in crate::apply) fn served(
+pub(in crate::apply) fn record_served(
     state: &mut ResourceState,
     permit: &Permit,
-    (log_version, now): (LogVersion, Stamp),
+    log_version: LogVersion,
+    now: Stamp,
 ) {
     if log_version < LogVersion::SLOTS_ADAPT || permit.holds.is_empty() {
         return;
@@ -51,17 +52,19 @@ pub(in crate::apply) fn served(
 }
 
 /// Records a refusal. Returns `true` if it is handled by using fewer slots, so that the rate of grants need not be reduced.
-pub(in crate::apply) fn refused(
-    (state, permits): (&mut ResourceState, &Permits),
+pub(in crate::apply) fn record_refusal(
+    state: &mut ResourceState,
+    permits: &Permits,
     call: &ReportedCall,
-    (answer, is_retry): (&VendorAnswer, bool),
+    answer: &VendorAnswer,
+    is_retry: bool,
     now: Stamp,
 ) -> bool {
     let is_load_shedding =
         call.outcome == CallOutcome::ServerError && answer.status == 503 && answer.wait.is_some();
     let is_new_refusal = (call.outcome == CallOutcome::Throttled || is_load_shedding)
         && !call.was_reported
-        && call.is_current(state);
+        && call.is_after_resource_change(state);
     let Some((id, permit)) =
         call.permit.zip(call.stored_permit).filter(|(_, permit)| !permit.holds.is_empty())
     else {
@@ -72,7 +75,7 @@ pub(in crate::apply) fn refused(
     }
     // The slots of unanswered calls may have been freed too soon. If so, this keeps such slots for longer.
     state.durations.record_refusal(now.cluster);
-    let Some(pool) = suspected_pool(state, (id, permit), answer, now) else { return false };
+    let Some(pool) = suspected_pool(state, id, permit, answer, now) else { return false };
     // If at least 3 in 4 calls in flight have the refused operation or endpoint, the refusal is taken to concern all calls.
     let action = call.caller.operation_or_endpoint();
     let others = pool.slots.held().filter(|(_, held)| held.permit != id).take(COMPARED_CALLS_MAX);
@@ -96,12 +99,14 @@ pub(in crate::apply) fn refused(
 /// The fullest of the permit's concurrency limits, unless the response or the call's rate limits point to another cause.
 fn suspected_pool<'a>(
     state: &'a ResourceState,
-    (id, permit): (PermitId, &'a Permit),
+    id: PermitId,
+    permit: &'a Permit,
     answer: &VendorAnswer,
     now: Stamp,
 ) -> Option<Pool<'a>> {
-    let is_named =
-        |limit_index| answer.exhausted.iter().any(|name| position(state, name) == Some(limit_index));
+    let is_named = |limit_index| {
+        answer.exhausted.iter().any(|name| enforced_limit_index(state, name) == Some(limit_index))
+    };
     // A limit fits if the response names it. If the response names none, the limit must count by each label that it concerns.
     let fits_response = |pool: &Pool| {
         let limit = &state.effective.limits[pool.limit_index];

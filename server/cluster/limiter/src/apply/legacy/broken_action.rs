@@ -2,7 +2,7 @@
 
 use super::adapt_slots::is_rate_spent;
 use crate::{
-    apply::feedback::report::ReportedCall,
+    apply::feedback::reported_call::ReportedCall,
     model::{CallScope, Label, Nanos, Stamp},
     state::ResourceState,
 };

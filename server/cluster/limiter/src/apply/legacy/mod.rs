@@ -5,8 +5,8 @@ mod adapt_slots;
 mod broken_action;
 mod refusal;
 
-pub(super) use self::adapt_slots::served;
-use super::feedback::{circuits::may_suspend_key, report::ReportedCall, spent_quota, vendor_figures};
+pub(super) use self::adapt_slots::record_served;
+use super::feedback::{circuits::may_suspend_key, reported_call::ReportedCall, spent_quota, vendor_figures};
 use crate::{
     model::{CallOutcome, CircuitChange, ClusterTime, LogVersion, PermitId, Stamp, VendorAnswer},
     state::{EndedCall, Permits, ResourceState},
@@ -14,15 +14,15 @@ use crate::{
 
 /// Applies a call's outcome and the vendor's response to the resource. Returns the circuits that changed state.
 pub(super) fn apply_feedback(
-    (state, permits): (&mut ResourceState, &Permits),
+    state: &mut ResourceState,
+    permits: &Permits,
     call: &ReportedCall,
     answer: Option<&VendorAnswer>,
     last_granted: PermitId,
     now: Stamp,
 ) -> Vec<CircuitChange> {
-    let last_granted_and_now = (last_granted, now.cluster);
     let call = &ReportedCall {
-        outcome: record_and_classify_outcome(state, call, answer, last_granted_and_now),
+        outcome: record_and_classify_outcome(state, call, answer, last_granted, now.cluster),
         ..*call
     };
     // Record the attempt, to find out whether an earlier attempt of the same call has failed too.
@@ -56,8 +56,8 @@ pub(super) fn apply_feedback(
     // `answer` is `None` for releases that an older Tollgate version logged, because that version did not record vendors'
     // responses.
     if let Some(answer) = answer {
-        let has_lowered_slots = adapt_slots::refused((state, permits), call, (answer, is_retry), now);
-        refusal::apply(state, call, answer, (is_retry, has_lowered_slots), (last_granted, now));
+        let has_lowered_slots = adapt_slots::record_refusal(state, permits, call, answer, is_retry, now);
+        refusal::apply(state, call, answer, is_retry, has_lowered_slots, last_granted, now);
         vendor_figures::apply(state, call, answer, now);
         if call.log_version >= LogVersion::SPENT_QUOTAS_PAUSE {
             spent_quota::apply(state, call, answer, now);
@@ -72,7 +72,8 @@ fn record_and_classify_outcome(
     state: &mut ResourceState,
     call: &ReportedCall,
     answer: Option<&VendorAnswer>,
-    (last_granted, now): (PermitId, ClusterTime),
+    last_granted: PermitId,
+    now: ClusterTime,
 ) -> CallOutcome {
     if call.log_version < LogVersion::SHED_LOAD_IS_REFUSED {
         return call.outcome;
@@ -81,9 +82,7 @@ fn record_and_classify_outcome(
     match call.outcome {
         CallOutcome::Ok => state.conditions.note_served(call.permit, now),
         CallOutcome::ServerError
-            if is_bare_503
-                && !call.was_reported
-                && state.conditions.note_unavailable((last_granted, now)) =>
+            if is_bare_503 && !call.was_reported && state.conditions.note_unavailable(last_granted, now) =>
         {
             return CallOutcome::Throttled;
         }

@@ -9,10 +9,10 @@ use std::borrow::Cow;
 
 use crate::{
     apply::feedback::{
-        failure_scope::{counts, rates, shared_labels},
-        report::ReportedCall,
+        failure_scope::{applies_to_call, normal_rates, shared_labels},
+        reported_call::ReportedCall,
         vendor_block::{self, BlockResult},
-        vendor_figures::position,
+        vendor_figures::enforced_limit_index,
     },
     model::{
         CallLabel, CallOutcome, CallScope, Label, Limit, LogVersion, Nanos, PermitId, Stamp, VendorAnswer,
@@ -38,11 +38,13 @@ pub(in crate::apply) fn apply(
     state: &mut ResourceState,
     call: &ReportedCall,
     answer: &VendorAnswer,
-    (is_retry, has_lowered_slots): (bool, bool),
-    (last_granted, now): (PermitId, Stamp),
+    is_retry: bool,
+    has_lowered_slots: bool,
+    last_granted: PermitId,
+    now: Stamp,
 ) {
     let answer = &*without_limits_of_model(call, answer);
-    let is_current = call.is_current(state);
+    let is_after_resource_change = call.is_after_resource_change(state);
     let wait = answer.wait.map(|wait| wait.min(state.effective.feedback.longest_wait));
     if has_lowered_slots && wait.is_none() {
         return;
@@ -50,8 +52,9 @@ pub(in crate::apply) fn apply(
     let scope = refusal_scope(state, call, answer);
 
     // First, block the limits that the response names. With a stated wait, that may be enough.
-    let block_result =
-        wait.filter(|_| is_current).map(|wait| vendor_block::block_exhausted(state, call, answer, wait, now));
+    let block_result = wait
+        .filter(|_| is_after_resource_change)
+        .map(|wait| vendor_block::block_exhausted(state, call, answer, wait, now));
     if block_result == Some(BlockResult::Blocked) {
         return;
     }
@@ -76,10 +79,10 @@ pub(in crate::apply) fn apply(
     };
 
     // Second, pause the group of calls. `wait_for_key` is `None` if the rest of the key is not affected.
-    let has_new_information = is_current && (!call.was_reported || wait.is_some());
+    let has_new_information = is_after_resource_change && (!call.was_reported || wait.is_some());
     let wait_for_key = match scope {
         Some(_) if !has_new_information => None,
-        Some(scope) => pause_group(state, call, &scope, (refusal, &answer.reason), (last_granted, now)),
+        Some(scope) => pause_group(state, call, &scope, refusal, &answer.reason, last_granted, now),
         None => Some(refusal.wait),
     };
 
@@ -143,11 +146,11 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
     let definition = &state.effective;
     // Without a stored permit, the report may omit the call's operation, consumer or subject. Assume then that a limit that
     // depends on the missing value may apply to the call.
-    let may_count = |limit: &&Limit| counts(limit, &call.caller, call.stored_permit.is_some());
+    let may_count = |limit: &&Limit| applies_to_call(limit, &call.caller, call.stored_permit.is_some());
     let enforced = || definition.limits.iter().filter(|limit| !limit.shadow);
     let applying = || enforced().filter(may_count);
     let named = || {
-        let limits = answer.exhausted.iter().filter_map(|name| position(state, name));
+        let limits = answer.exhausted.iter().filter_map(|name| enforced_limit_index(state, name));
         limits.map(|at| &definition.limits[at]).filter(may_count)
     };
     // Find the labels that define the group: from the response if possible, and otherwise from the limits.
@@ -189,8 +192,10 @@ fn pause_group(
     state: &mut ResourceState,
     call: &ReportedCall,
     RefusalScope { calls, is_inferred, may_widen }: &RefusalScope,
-    (refusal, reason): (Refusal, &Label),
-    (last_granted, now): (PermitId, Stamp),
+    refusal: Refusal,
+    reason: &Label,
+    last_granted: PermitId,
+    now: Stamp,
 ) -> Option<RefusalWait> {
     if crate::seeded_bug!("refusal-holds-nobody") {
         return None;
@@ -204,7 +209,7 @@ fn pause_group(
         && call.log_version >= LogVersion::PACES_PROBE
         && conditions.is_backing_off(call.key, now.cluster);
     let wait_of_other_groups = wait_of_other_groups.or(is_of_key.then_some(Nanos::ZERO));
-    let rates = rates(definition, call, calls);
+    let rates = normal_rates(definition, call, calls);
     if !refused.record_refusal(
         calls,
         *is_inferred,

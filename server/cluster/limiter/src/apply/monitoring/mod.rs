@@ -8,7 +8,7 @@ pub(super) mod usage;
 
 use super::{
     Limiter,
-    acquiring::request::{self, CallLabels},
+    acquiring::{gate, request::CallLabels},
 };
 use crate::{
     model::{
@@ -85,8 +85,8 @@ impl ResourcesCopy {
         if self.limiter.resources.get(name).is_some() {
             return None;
         }
-        // `current` builds an unused instance from the template.
-        Some(figures(&*self.limiter.current(name)?, self.limiter.now))
+        // `up_to_date_state` builds an unused instance from the template.
+        Some(figures(&*self.limiter.up_to_date_state(name)?, self.limiter.now))
     }
 
     /// See [`Limiter::series_name`].
@@ -154,7 +154,7 @@ fn stopped_keys(state: &ResourceState, keys: &[Label], now: Stamp) -> Vec<(Label
     let mut stopped = Vec::new();
     for key in keys {
         let any_call = CallLabels { operation: &none, key, consumer: &none, subject: &none, endpoint: &none };
-        match request::gate(state, &any_call, now.cluster) {
+        match gate::for_first_try(state, &any_call, now.cluster) {
             // A key with a reduced rate still gets permits, so it does not count as stopped.
             Gate::Open | Gate::Shut { reason: DenialReason::Paced { .. }, .. } => {}
             Gate::Shut { reason, .. } => stopped.push((key.clone(), reason)),

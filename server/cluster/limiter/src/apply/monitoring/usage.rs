@@ -19,7 +19,7 @@ impl Limiter {
         max_held: usize,
     ) -> Option<ResourceUsage> {
         let now = self.now.max(stamp);
-        let state = &*self.current(name)?;
+        let state = &*self.up_to_date_state(name)?;
         // The counter of a resource-wide limit has an empty value, and is always shown.
         let is_wanted =
             |value: &Label| value.is_empty() || scope_value.is_none_or(|scope_value| scope_value == value);
@@ -31,7 +31,7 @@ impl Limiter {
         // Find the permits without slots whose cost a release can still correct.
         let settleable = state.settleable.iter().filter(|(_, ends_at)| now.cluster < **ends_at);
         Some(ResourceUsage {
-            stored: self.stored(state, now.cluster),
+            stored: self.describe_resource(state, now.cluster),
             limits,
             held: held.filter(|slot| is_wanted(&slot.scope_value)).take(max_held).collect(),
             settleable_permits: settleable.count() as u64,

@@ -9,10 +9,7 @@ use crate::{
     apply::{
         Limiter,
         acquiring::request::{self, CallLabels},
-        feedback::{
-            call_events,
-            report::{self, ReportedCall},
-        },
+        feedback::{outcome, report, reported_call::ReportedCall},
         legacy,
         monitoring::{
             last_entry::{LastEntry, debited_cost, released_call},
@@ -51,7 +48,7 @@ impl Limiter {
             .map_err(CommandError::Invalid)?;
 
         // Remove the permit, and free its slots.
-        let keeps_slots = self.keeps_slots(release) && permit.leased && !permit.holds.is_empty();
+        let keeps_slots = self.is_unanswered(release) && permit.leased && !permit.holds.is_empty();
         let mut permit = self.permits.remove(release.permit).ok_or(CommandError::PermitEnded)?;
         let state = self.resources.at_mut(resource_position);
         unlist_permit(state, release.permit, &permit);
@@ -61,66 +58,80 @@ impl Limiter {
 
         // Correct the debits to the call's actual cost. That can change how much memory the counters take.
         let memory_before = state.counter_memory();
-        let acquired_cost = debited_cost(state, &permit);
-        settle_and_record(
-            state,
-            &mut permit,
-            acquired_cost,
-            release,
-            &mut self.last_entry,
-            self.log_version,
-            now,
-        );
+        let acquired_cost =
+            settle_and_record(state, &mut permit, release, &mut self.last_entry, self.log_version, now);
         self.counter_bytes.change(memory_before, state.counter_memory());
 
-        let Release { outcome, answer, .. } = release;
+        // Apply the call's outcome and the vendor's response.
         let held_for = now.cluster.since(permit.granted_at);
         let arrived_within = reliable_arrived_within(release, &self.request_ids, held_for);
-
-        // Apply the call's outcome and the vendor's response.
-        let call = ReportedCall {
-            key: &permit.key,
-            permit: Some(release.permit),
-            outcome: *outcome,
-            was_reported: permit.reported,
-            log_version: self.log_version,
-            stored_permit: Some(&*permit),
-            arrived_within,
-            caller: CallLabels::from_permit(&permit),
-            id: release.call_id,
-            cost: acquired_cost,
-        };
+        let call = describe_call(release, &permit, acquired_cost, arrived_within, self.log_version);
         let newest_permit = PermitId(self.permits_granted);
-        if *outcome == CallOutcome::NotSent && self.log_version >= LogVersion::UNSENT_CALLS_HAVE_NO_RATE {
-            remove_from_rates(state, &call, &permit, now.cluster);
-        }
-        // Remember a refusal or failure, so that a later report of it is recognised as a duplicate.
-        if report::is_trouble(*outcome) {
-            state.conditions.check_duplicate_and_record_failure(release.permit);
-        }
-        let retries = report::allow_retry(state, &call, now);
-        let circuit_changes =
-            report::apply_feedback(state, &self.permits, &call, answer.as_deref(), newest_permit, now);
-        self.last_entry.call_events.extend(call_events::ended(state, &call, answer.as_deref(), now));
+        note_unserved_call(state, &call, release.permit, &permit, now);
+        let answer = release.answer.as_deref();
+        let effects =
+            outcome::apply(state, &self.permits, &call, answer, newest_permit, &mut self.last_entry, now);
 
         // Learn how long calls take, and when this call reached the vendor.
-        if *outcome == CallOutcome::Ok {
+        if release.outcome == CallOutcome::Ok {
             learn_duration(state, &mut self.permits, &permit, self.log_version, now);
         }
-        arrival::note_release(state, &permit, *outcome, arrived_within, self.log_version, now);
+        arrival::note_release(state, &permit, release.outcome, arrived_within, self.log_version, now);
 
         remember_key(state, release.permit, &permit, self.log_version);
-        self.note_circuit_changes(circuit_changes);
+        self.note_circuit_changes(effects.circuit_changes);
+        self.finish_request(release, &permit);
+        if keeps_slots {
+            self.keep_slots(release, Permit::clone(&permit));
+        }
+        Ok(CommandOutcome::Released(held_for, effects.retries))
+    }
 
+    /// Updates the answers that retries of the permit's request, and identical requests, get from now on.
+    fn finish_request(&mut self, release: &Release, permit: &Permit) {
         if permit.request_id.is_some() {
             retire_request_id(&mut self.request_ids, release);
         }
         // Share the result with identical requests that wait for this call.
-        self.end_call(release.permit, &permit, release.result.as_ref());
-        if keeps_slots {
-            self.keep_slots(release, Permit::clone(&permit));
-        }
-        Ok(CommandOutcome::Released(held_for, retries))
+        self.end_coalesced_call(release.permit, permit, release.result.as_ref());
+    }
+}
+
+fn describe_call<'a>(
+    release: &Release,
+    permit: &'a Permit,
+    acquired_cost: u64,
+    arrived_within: Option<Nanos>,
+    log_version: LogVersion,
+) -> ReportedCall<'a> {
+    ReportedCall {
+        key: &permit.key,
+        permit: Some(release.permit),
+        outcome: release.outcome,
+        was_reported: permit.reported,
+        log_version,
+        stored_permit: Some(permit),
+        arrived_within,
+        caller: CallLabels::from_permit(permit),
+        id: release.call_id,
+        cost: acquired_cost,
+    }
+}
+
+/// Records a call that was unsent, refused or failed. Does nothing for other calls.
+fn note_unserved_call(
+    state: &mut ResourceState,
+    call: &ReportedCall,
+    id: PermitId,
+    permit: &Permit,
+    now: Stamp,
+) {
+    if call.outcome == CallOutcome::NotSent && call.log_version >= LogVersion::UNSENT_CALLS_HAVE_NO_RATE {
+        remove_from_rates(state, call, permit, now.cluster);
+    }
+    // Remember a refusal or failure, so that a later report of it is recognised as a duplicate.
+    if report::is_refused_or_failed(call.outcome) {
+        state.conditions.check_duplicate_and_record_failure(id);
     }
 }
 
@@ -160,15 +171,16 @@ fn free_slots(state: &mut ResourceState, id: PermitId, permit: &Permit) {
 }
 
 /// Corrects the permit's debits to the call's actual cost, and records the changes in `last_entry` for the statistics.
+/// Returns the cost that was debited before this correction.
 fn settle_and_record(
     state: &mut ResourceState,
     permit: &mut Permit,
-    acquired_cost: u64,
     release: &Release,
     last_entry: &mut LastEntry,
     log_version: LogVersion,
     now: Stamp,
-) {
+) -> u64 {
+    let acquired_cost = debited_cost(state, permit);
     last_entry.subtract_from_quotas(state, permit);
     settle::on_release(state, permit, release, log_version, now);
     if release.outcome != CallOutcome::NotSent {
@@ -179,6 +191,7 @@ fn settle_and_record(
         uncounted::note(state, permit, release, &mut last_entry.uncounted);
     }
     last_entry.calls.extend(released_call(state, permit, acquired_cost, release, log_version));
+    acquired_cost
 }
 
 /// Records how long a successful call took. These durations determine how long unanswered calls keep their slots.
@@ -190,14 +203,14 @@ fn learn_duration(
     now: Stamp,
 ) {
     if log_version < LogVersion::CONTROLLER_RESTRICTS {
-        legacy::served(state, permit, (log_version, now));
+        legacy::record_served(state, permit, log_version, now);
     } else if !permit.holds.is_empty() {
         let held_for = now.cluster.since(permit.granted_at);
         state.durations.record_success(CallLabels::from_permit(permit).operation_or_endpoint(), held_for);
     }
     // Once there is a first estimate of how long calls take, use it to free the slots of earlier unanswered calls sooner.
     if !permit.holds.is_empty() && state.durations.has_just_enough_samples() {
-        super::unanswered::revise_first_holds(state, permits, now.cluster);
+        super::unanswered::apply_first_estimate(state, permits, now.cluster);
     }
 }
 
@@ -215,7 +228,7 @@ fn remember_key(state: &mut ResourceState, id: PermitId, permit: &Permit, log_ve
 /// Removes an unsent call from the measured throughput, and from any reduced rate that it counted against.
 fn remove_from_rates(state: &mut ResourceState, call: &ReportedCall, permit: &Permit, now: ClusterTime) {
     state.conditions.refund_unsent(&permit.key, call.cost, permit.granted_at, now);
-    // The reduced rates of groups of calls are in `refused` before `LogVersion::CONTROLLER_RESTRICTS`, and then in `restrictions`.
+    // The reduced rates of groups of calls are in `legacy_refused` before `LogVersion::CONTROLLER_RESTRICTS`, and then in `restrictions`.
     if let Some(refused) = state.legacy_refused.get_mut() {
         refused.refund_unsent(&call.caller.scope(), call.cost, permit.granted_at, now);
     }
@@ -241,7 +254,7 @@ fn validate_release(
         return Err(Violation::new("unanswered", "is allowed only with OUTCOME_TIMEOUT or OUTCOME_UNKNOWN"));
     }
     if let Some(answer) = &release.answer {
-        report::check(answer)?;
+        report::check_answer(answer)?;
     }
     request::check_amounts(&state.effective, &release.amounts, &permit.amounts)?;
     check_result(log_version, permit, release)

@@ -45,7 +45,7 @@ impl Limiter {
         if let Some(state) = self.resources.get_mut(&resource) {
             for hold in &holds {
                 state.change_slots(hold, |slots, index| {
-                    slots.extend(index, renew.permit, ends_at + hold.kept_for);
+                    slots.set_reclaim_at(index, renew.permit, ends_at + hold.kept_for);
                 });
             }
             let ResourceState { effective: definition, conditions, .. } = state;

@@ -16,9 +16,6 @@ use crate::{
     state::{Counters, Debited, LimitState, Permit, ResourceState, counter_params_of},
 };
 
-/// A cost that is corrected upwards can make a first-request window more than half full, so that it grants nothing around its end.
-const EXTRA_COSTS_FILL_WINDOWS: LogVersion = LogVersion(6);
-
 /// The costs in a vendor's response that may correct a permit's debits.
 struct VendorCosts<'a> {
     /// The call's plain cost.
@@ -128,7 +125,7 @@ fn correct_debit(
     let amount_before = debited.debit.amount();
     limits[limit_index].settle(params, debited, settlement, now);
 
-    if log_version >= EXTRA_COSTS_FILL_WINDOWS
+    if log_version >= LogVersion::EXTRA_COSTS_FILL_WINDOWS
         && debited.debit.amount() > amount_before
         && let Counters::Rate(counters) = &mut limits[limit_index].counters
         && let Some(counter) = counters.get_mut(&debited.scope_value)
@@ -236,9 +233,8 @@ fn debit_limit_and_budget(state: &mut ResourceState, consumer: &Label, demand: &
     let LimitState { counters, shares, by_consumer, .. } = &mut limits[demand.limit];
     let Counters::Rate(counters) = counters else { return };
     let scope_value = &demand.scope_value;
-    // `change` recreates a counter that was dropped as idle. It gets `counter: None` because only a budget's counter must align
-    // its window with another counter.
-    LimitCounter { params, counter: None }.change(counters, scope_value, params, now, |counter, params| {
+    // `change` recreates a counter that was dropped as idle.
+    LimitCounter::unaligned(params).change(counters, scope_value, params, now, |counter, params| {
         counter.debit(params, demand.amount, now);
     });
     if let Some(budget_context) = BudgetContext::of(definition, consumer) {

@@ -19,8 +19,8 @@ use crate::{
 const TRIES_MAX: usize = 2;
 
 impl Limiter {
-    /// Whether the release keeps its permit's slots taken.
-    pub(crate) fn keeps_slots(&self, release: &Release) -> bool {
+    /// Whether the release says that its call got no response, so that its slots must stay taken.
+    pub(crate) fn is_unanswered(&self, release: &Release) -> bool {
         // Log versions before 5 always free the slots. `seeded_bug!` is false in production. Tests switch such a deliberate bug
         // on to check that it is detected.
         release.unanswered
@@ -131,7 +131,7 @@ impl Limiter {
 
 /// Frees the slots of unanswered calls and silent workers sooner, if possible. Runs once the resource has served enough calls
 /// for a first estimate of their duration, which was missing when those slots were scheduled to be freed.
-pub(crate) fn revise_first_holds(state: &mut ResourceState, permits: &mut Permits, now: ClusterTime) {
+pub(crate) fn apply_first_estimate(state: &mut ResourceState, permits: &mut Permits, now: ClusterTime) {
     let ids: Vec<_> = state.leased.iter().map(|(id, ())| *id).collect();
     for id in ids {
         let Some(permit) = permits.get(id) else { continue };
@@ -187,9 +187,9 @@ fn revise_silent(
         };
         let free_at = call_end.max(silent_since + settings.quarantine);
         state.change_slots(hold, |slots, index| {
-            // Only ever free the slot sooner. Despite its name, `extend` can set an earlier time.
+            // Only ever free the slot sooner.
             if slots.get(index).is_some_and(|held| free_at < held.reclaim_at) {
-                slots.extend(index, id, free_at);
+                slots.set_reclaim_at(index, id, free_at);
             }
         });
     }
@@ -227,7 +227,7 @@ impl ResourceState {
     /// Sets the time at which the permit's slot is reclaimed, which may be earlier or later than before.
     pub(super) fn keep_until(&mut self, id: PermitId, hold: &Hold, until: ClusterTime) {
         self.change_slots(hold, |slots, index| {
-            slots.extend(index, id, until);
+            slots.set_reclaim_at(index, id, until);
         });
     }
 

@@ -49,14 +49,14 @@ impl Limiter {
     }
 
     /// Ends a call whose result identical requests are waiting for, and caches the result, if any, for them.
-    pub(crate) fn end_call(&mut self, id: PermitId, permit: &Permit, result: Option<&CallResult>) {
+    pub(crate) fn end_coalesced_call(&mut self, id: PermitId, permit: &Permit, result: Option<&CallResult>) {
         let Some(key) = &permit.coalesce_key else { return };
         let Some(state) = self.resources.get_mut(&permit.resource) else { return };
         let ended = state.coalesced.end(key, id);
         if let (Some(call), Some(result)) = (ended, result)
             && !call.is_outdated
         {
-            self.keep_result(permit, key, result);
+            self.cache_result(permit, key, result);
         }
     }
 
@@ -102,7 +102,7 @@ impl Limiter {
     }
 
     /// Drops expired call results from the cache.
-    pub(crate) fn clear_results(&mut self) {
+    pub(crate) fn drop_expired_results(&mut self) {
         for _ in 0..CLEARED_PER_ENTRY {
             let Some((resource, key)) = self.result_ends.next_expired(self.now.cluster) else { return };
             self.drop_result(&resource, &key);
@@ -110,7 +110,7 @@ impl Limiter {
     }
 
     /// Caches a call's result, and evicts results if the cache is then too large.
-    fn keep_result(&mut self, permit: &Permit, key: &CoalesceKey, result: &CallResult) {
+    fn cache_result(&mut self, permit: &Permit, key: &CoalesceKey, result: &CallResult) {
         let Permit { resource, team, .. } = permit;
         // An expired result may still be stored under this coalesce key.
         self.drop_result(resource, key);
@@ -125,7 +125,6 @@ impl Limiter {
 
     /// Evicts results until the resource, the team and the whole cluster are within their bounds.
     fn evict_surplus_results(&mut self, resource: &ResourceName, team: Option<TokenId>) {
-        // Each `surplus` method names the next result to evict, if its bound is exceeded.
         while let Some(evicted_key) =
             self.resources.get(resource).and_then(|state| state.coalesced.next_to_evict())
         {

@@ -3,16 +3,27 @@
 //! Each line holds the requests that one cause blocks, such as one exhausted limit. The leader's queue uses the result to
 //! decide which waiting requests to check again.
 
-use super::queue_view::{Freed, Line, with_any_key};
+use super::line::{Line, with_any_key};
 use crate::{
     apply::{
         Limiter, acquiring::request::CallLabels, feedback::use_by_others, permits::arrival::was_answered,
     },
     model::{
-        CallOutcome, CallScope, Command, Label, LogVersion, PermitId, Release, Report, Scope, VendorAnswer,
+        CallOutcome, CallScope, Command, Label, LogVersion, PermitId, Release, Report, ResourceName, Scope,
+        VendorAnswer,
     },
     state::{LimitId, ResourceState},
 };
+
+/// The wait lines (parts of the queue, one per blocking cause) that a release or a feedback report may unblock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Freed {
+    /// The resource whose queue has these wait lines.
+    pub resource: ResourceName,
+    /// The wait lines (parts of the queue) in which a request may now be granted. An entry with `budget: None` also covers the
+    /// lines in which individual budgets wait for the same limit or pause.
+    pub lines: Vec<Line>,
+}
 
 /// What a command about a permit may change, apart from the permit's slots.
 struct PossibleEffects {
@@ -135,7 +146,7 @@ fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: boo
         scopes.push(CallScope::of_key(key.clone()));
     }
     // Add the groups of calls, such as one operation, that this call belongs to. Log versions before 6 store restricted groups
-    // in `refused`, and later ones in `restrictions`.
+    // in `legacy_refused`, and later ones in `restrictions`.
     if changes_pace && !state.legacy_refused.is_empty() {
         scopes.extend(state.legacy_refused.of_call(&caller.scope()));
     }

@@ -4,5 +4,7 @@ mod dry_run;
 pub(super) mod freed;
 pub(super) mod grant_bound;
 mod idle_loss;
+pub(super) mod line;
 pub(super) mod obstacle;
+pub(super) mod preview;
 pub(super) mod queue_view;

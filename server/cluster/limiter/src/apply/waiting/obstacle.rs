@@ -1,13 +1,14 @@
 //! Determines in which wait line a denied request waits, and when to check it again. A wait line is the part of the queue that
 //! holds the requests blocked by one cause, such as one limit.
 
-use super::queue_view::Line;
+use super::line::Line;
 use crate::{
     apply::{
         Limiter,
         acquiring::{
             acquire::{Plan, choose_key, is_sooner},
-            request::{self, CallLabels},
+            gate,
+            request::CallLabels,
         },
         budgets::budget_of,
         feedback::restrict,
@@ -87,7 +88,7 @@ impl Limiter {
         let Obstacle { mut line, mut frees_in } = obstacle;
         let mut soonest_denial: Option<Denial> = None;
         for key in &state.effective.keys {
-            if let Gate::Shut { opens_in, .. } = request::gate_for(state, acquire, key, now.cluster) {
+            if let Gate::Shut { opens_in, .. } = gate::for_request(state, acquire, key, now.cluster) {
                 frees_in = frees_in.into_iter().chain(opens_in).min();
                 continue;
             }
@@ -213,7 +214,7 @@ fn separate_if_refused_on_a_key(
     }
     let is_retry = acquire.call_id.is_some();
     for key in &state.effective.keys {
-        let gate = request::group_gate(state, &CallLabels::from_request(acquire, key), is_retry, now.cluster);
+        let gate = gate::of_groups(state, &CallLabels::from_request(acquire, key), is_retry, now.cluster);
         if let Gate::Shut { reason, .. } = gate
             && let DenialReason::Paused { calls, .. } | DenialReason::Paced { calls, .. } = reason
             && let Some(calls) = calls

@@ -40,7 +40,7 @@ impl Conditions {
     }
 
     /// Records a 503 that names no time to wait, and returns whether it is a refusal.
-    pub(crate) fn note_unavailable(&mut self, (last_granted, now): (PermitId, ClusterTime)) -> bool {
+    pub(crate) fn note_unavailable(&mut self, last_granted: PermitId, now: ClusterTime) -> bool {
         LoadShedding::note_failure(&mut self.load_shedding, last_granted, now)
     }
 

@@ -3,50 +3,16 @@
 //!
 //! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
+use super::new_permit::NewPermit;
 use crate::{
     apply::{
         acquiring::request::Demand,
         budgets::{BudgetContext, debit::LimitCounter},
     },
     counter::{CounterParams, Debit, RateCounter, Slots},
-    model::{ClusterTime, Concurrency, Label, LogVersion, Nanos, PermitId, Resource, Stamp},
-    state::{Counters, Debited, Debits, Hold, Holds, LimitState, ResourceState, counter_params_of},
+    model::{Concurrency, Label, LogVersion, Nanos, Resource, Stamp},
+    state::{Counters, Debited, Hold, LimitState, ResourceState, counter_params_of},
 };
-
-/// A permit that is being granted. It collects the debits and the slots for the permit's record.
-pub(super) struct NewPermit {
-    id: PermitId,
-    pub lease_end: ClusterTime,
-    pub ends_at: ClusterTime,
-    /// Whether the permit gets a record. If not, `debits` stays empty.
-    pub needs_record: bool,
-    /// The amounts taken from rate limits.
-    pub debits: Debits,
-    /// The slots taken from concurrency limits.
-    pub holds: Holds,
-}
-
-impl NewPermit {
-    /// Starts a permit without debits, and decides when it ends. A permit that holds slots only in shadow limits has a `lease`
-    /// duration for these slots, but is not `leased`.
-    pub(super) fn new(
-        id: PermitId,
-        resource: &Resource,
-        lease: Option<Nanos>,
-        leased: bool,
-        demand_count: usize,
-        now: ClusterTime,
-    ) -> NewPermit {
-        let lease_end = now + lease.unwrap_or(Nanos::ZERO);
-        let settled_by = now + resource.settle_within;
-        // Without a lease, the permit is kept for correcting its cost, and for any slot that it holds in a shadow limit.
-        let ends_at = if leased { lease_end } else { settled_by.max(lease_end) };
-        // A permit ends at once, and needs no record, if it has no lease and the resource allows no time to correct its cost.
-        let needs_record = ends_at > now;
-        let debits = Debits::with_capacity(if needs_record { demand_count } else { 0 });
-        NewPermit { id, lease_end, ends_at, needs_record, debits, holds: Holds::new() }
-    }
-}
 
 /// Debits the request from each limit that has room for it, and adds the debits and the slots to `new_permit`.
 pub(super) fn debit_limits(

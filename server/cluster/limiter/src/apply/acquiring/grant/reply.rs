@@ -1,0 +1,86 @@
+//! Builds the [`Grant`] that the client receives: its deadline, its lease, its slots, and the amount that each limit has left.
+
+use smallvec::SmallVec;
+
+use super::new_permit::NewPermit;
+use crate::{
+    apply::acquiring::{acquire::Plan, evaluate, request::Demand},
+    model::{Grant, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
+    state::{Hold, ResourceState},
+};
+
+/// Builds the reply, after the limits have been debited. Moves the key out of `plan`.
+pub(super) fn build(
+    state: &ResourceState,
+    plan: &mut Plan,
+    permit: &NewPermit,
+    log_version: LogVersion,
+    now: Stamp,
+) -> Grant {
+    Grant {
+        permit: permit.id,
+        key: std::mem::take(&mut plan.key),
+        use_within: use_within(&state.effective, &plan.demands, log_version),
+        lease: if permit.leased { permit.lease } else { None },
+        slots: granted_slots(state, &plan.demands, &permit.holds, permit.id),
+        usage: usage_after_debit(state, &plan.demands, now),
+        replayed: false,
+        alternative: plan.alternative,
+    }
+}
+
+/// How soon after the grant the call must reach the vendor: the resource's dispatch tolerance. Returns `None`, for no deadline,
+/// if no enforced rate limit applies, or if the tolerance is zero, which no call could meet.
+fn use_within(resource: &Resource, demands: &[Demand], log_version: LogVersion) -> Option<Nanos> {
+    if resource.dispatch_tolerance.is_zero() {
+        return None;
+    }
+    for demand in demands {
+        let limit = &resource.limits[demand.limit];
+        // In older log versions, only windows set a deadline, and buckets did not.
+        let needs_deadline = if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
+            limit.kind.concurrency().is_none()
+        } else {
+            limit.kind.is_window()
+        };
+        if needs_deadline && !limit.shadow {
+            return Some(resource.dispatch_tolerance);
+        }
+    }
+    None
+}
+
+/// The slots that the grant reports to the client.
+fn granted_slots(
+    state: &ResourceState,
+    demands: &[Demand],
+    holds: &[Hold],
+    permit: PermitId,
+) -> SmallVec<[Slot; 1]> {
+    let mut slots = SmallVec::new();
+    for demand in demands.iter().filter(|demand| demand.is_enforced_slot(&state.effective)) {
+        let id = state.limits[demand.limit].id;
+        let Some(hold) = holds.iter().find(|hold| hold.limit == id) else { continue };
+        let limit = state.effective.limits[demand.limit].name.clone();
+        // The generation must grow with each new holder of the slot, as permit ids do.
+        let generation = if crate::seeded_bug!("generation-in-a-byte") { permit.0 & 0xff } else { permit.0 };
+        slots.push(Slot { limit, index: hold.index, generation });
+    }
+    slots
+}
+
+/// The usage of each limit after the debit.
+fn usage_after_debit(state: &ResourceState, demands: &[Demand], now: Stamp) -> SmallVec<[LimitUsage; 4]> {
+    let mut usage = SmallVec::with_capacity(demands.len());
+    for demand in demands {
+        let limit = &state.effective.limits[demand.limit];
+        usage.push(LimitUsage {
+            limit: limit.name.clone(),
+            amount: state.amount(demand.limit, &demand.scope_value, now.cluster),
+            available: evaluate::available(state, demand, now),
+            shadow: limit.shadow,
+            would_deny: !demand.fits,
+        });
+    }
+    usage
+}

@@ -1,0 +1,109 @@
+//! Updates circuit breakers, pauses and limits from the outcome of a call and the vendor's response.
+//!
+//! Releases and reports both end here. For example, a 429 with `Retry-After: 30` is passed to the circuit breakers, pauses
+//! similar calls for 30 seconds, and becomes an event for the leader's controller.
+
+use super::{
+    call_events, circuits, reported_call::ReportedCall, spent_quota, stated_wait, use_by_others,
+    vendor_figures,
+};
+use crate::{
+    apply::{legacy, monitoring::last_entry::LastEntry, permits::arrival},
+    model::{CallOutcome, CircuitChange, LogVersion, PermitId, Retries, Stamp, VendorAnswer},
+    state::{Permits, ResourceState},
+};
+
+/// The consequences of an outcome that the command must pass on.
+pub(crate) struct Effects {
+    /// Whether the client may retry the call.
+    pub retries: Retries,
+    pub circuit_changes: Vec<CircuitChange>,
+}
+
+/// Decides on a retry, updates the resource, and records the controller's event in `last_entry`.
+pub(crate) fn apply(
+    state: &mut ResourceState,
+    permits: &Permits,
+    call: &ReportedCall,
+    answer: Option<&VendorAnswer>,
+    newest_permit: PermitId,
+    last_entry: &mut LastEntry,
+    now: Stamp,
+) -> Effects {
+    let retries = allow_retry(state, call, now);
+    let circuit_changes = update_resource(state, permits, call, answer, newest_permit, now);
+    last_entry.call_events.extend(call_events::ended(state, call, answer, now));
+    Effects { retries, circuit_changes }
+}
+
+/// Applies a call's outcome and the vendor's response to the resource, which affects all its callers. Returns the circuits that
+/// changed state. `newest_permit` is the last permit granted so far.
+fn update_resource(
+    state: &mut ResourceState,
+    permits: &Permits,
+    call: &ReportedCall,
+    answer: Option<&VendorAnswer>,
+    newest_permit: PermitId,
+    now: Stamp,
+) -> Vec<CircuitChange> {
+    if let Some(permit) = call.stored_permit {
+        arrival::note_reported(state, permit);
+        if call.outcome == CallOutcome::Ok {
+            arrival::note_served(state, permit, call.arrived_within, call.log_version, now);
+        }
+    }
+    if !call.key.is_empty() && !state.effective.keys.contains(call.key) {
+        // The key was removed, and reports about it no longer matter.
+        return Vec::new();
+    }
+    if call.log_version < LogVersion::CONTROLLER_RESTRICTS {
+        // In these log versions, the limiter itself inferred pauses and reduced rates from failures.
+        return legacy::apply_feedback(state, permits, call, answer, newest_permit, now);
+    }
+    let mut circuit_changes = Vec::new();
+    let is_retry = record_attempt(state, call, newest_permit, now);
+    if !call.was_reported {
+        circuit_changes =
+            circuits::record_outcome(state, permits, call, answer, is_retry, newest_permit, now);
+        // The slot of an unanswered call is freed after an estimated time. A refusal may mean that this estimate is too short.
+        let held_slots = call.stored_permit.is_some_and(|permit| !permit.holds.is_empty());
+        if call.outcome == CallOutcome::Throttled && held_slots {
+            state.durations.record_refusal(now.cluster);
+        }
+    }
+    if let Some(answer) = answer {
+        stated_wait::apply(state, call, answer, is_retry, now);
+        vendor_figures::apply(state, call, answer, now);
+        spent_quota::apply(state, call, answer, now);
+    }
+    use_by_others::end_probe(state, call, now);
+    circuit_changes
+}
+
+/// Records the outcome of this attempt of a call. Returns whether to treat it as a retry that has failed too.
+fn record_attempt(
+    state: &mut ResourceState,
+    call: &ReportedCall,
+    newest_permit: PermitId,
+    now: Stamp,
+) -> bool {
+    // Without an id, the attempts of a call cannot be linked.
+    let Some(id) = call.id else { return false };
+    // Treat a duplicate report like a retry. The first report has already paused other calls if necessary, and the duplicate
+    // must not pause them again.
+    if call.was_reported {
+        return true;
+    }
+    state.conditions.note_try(id, call.permit, call.outcome, newest_permit, now.cluster)
+}
+
+/// Decides whether a call may be retried after a server error or timeout, and spends the resource's retry budget on it. The
+/// budget applies only to calls with an id, because a client sends an id only if it may repeat the call.
+fn allow_retry(state: &mut ResourceState, call: &ReportedCall, now: Stamp) -> Retries {
+    let has_failed = matches!(call.outcome, CallOutcome::ServerError | CallOutcome::Timeout);
+    if has_failed && call.id.is_some() && call.log_version >= LogVersion::RETRIES_HAVE_A_BUDGET {
+        state.conditions.allow_retry(call.cost, call.was_reported, now.cluster)
+    } else {
+        Retries::Allowed
+    }
+}
