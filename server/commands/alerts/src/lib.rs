@@ -16,7 +16,7 @@ use http::Method;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tollgate_client::{Client, Error, v1::Alert};
-use tollgate_presentation::alerts::{self, Event, Status, Tracker};
+use tollgate_presentation::alerts::{self, DownCause, Event, Poll, Status, Tracker};
 use tollgate_runtime::clock;
 use tracing::{info, warn};
 
@@ -118,11 +118,13 @@ impl Notifier {
                 if could_read_last_time {
                     warn!(%error, "cannot read the cluster's alerts");
                 }
-                let is_permanent = !error.is_temporary();
-                vec![alerts::cluster_down_alert(is_permanent)]
+                let cause =
+                    if error.is_temporary() { DownCause::Unavailable } else { DownCause::RequestRefused };
+                vec![alerts::cluster_down_alert(cause)]
             });
             alerts.extend(self.state.lock().local.clone());
-            let events = tracker.observe(alerts, can_read, (began.elapsed(), now()));
+            let poll = Poll { alerts, is_complete: can_read, now: began.elapsed(), wall_time: now() };
+            let events = tracker.observe(poll);
             for event in &events {
                 info!(status = ?event.status, "{}", event.alert.summary);
             }
@@ -153,7 +155,7 @@ impl Notifier {
     /// Takes a message of new events, or else a refused message whose retry is due.
     fn take_next_message(&self, delivery: &mut Delivery) -> Option<Message> {
         delivery.outbox.add(std::mem::take(&mut self.state.lock().unsent));
-        if let Some(message) = delivery.outbox.take_unsent(self.webhook.format(), now()) {
+        if let Some(message) = delivery.outbox.take_unsent(self.webhook.read_format(), now()) {
             return Some(message);
         }
         if Instant::now() >= delivery.retry_refused_at { delivery.outbox.take_refused() } else { None }
@@ -203,7 +205,7 @@ impl Notifier {
 
     async fn post(&self, events: &[Event]) -> Result<(), SendError> {
         self.webhook
-            .send(Method::POST, alerts::message(events, self.webhook.format(), now()).to_string())
+            .send(Method::POST, alerts::message(events, self.webhook.read_format(), now()).to_string())
             .await
     }
 }

@@ -37,7 +37,9 @@ const SECRET_BYTES_MIN: usize = 6;
 const INVALID_URL_FILE: &str = "must hold one URL, such as https://hooks.slack.com/services/…";
 
 /// A webhook whose URL is read from its file again for each message.
-pub struct Webhook(Secret);
+pub struct Webhook {
+    url: Secret,
+}
 
 /// Why a message was not delivered.
 #[derive(Default)]
@@ -61,16 +63,18 @@ enum Reply {
 
 impl Webhook {
     pub fn open(file: PathBuf) -> Result<Webhook, String> {
-        Secret::open_as(&SecretSource::File(text::expand_home(file)), url_in).map(Webhook)
+        let url = Secret::open_as(&SecretSource::File(text::expand_home(file)), url_in)?;
+        Ok(Webhook { url })
     }
 
-    pub fn format(&self) -> Format {
-        self.0.reload();
-        parse(&self.0.current()).map_or(Format::Standard, |target| format_of(target.url.path()))
+    /// Rereads the URL, and returns the message format of the service that it belongs to.
+    pub fn read_format(&self) -> Format {
+        self.url.reload();
+        parse(&self.url.current()).map_or(Format::Standard, |target| format_of(target.url.path()))
     }
 
     pub async fn send(&self, method: Method, body: String) -> Result<(), SendError> {
-        self.0.reload();
+        self.url.reload();
         let problem = match timeout(TIMEOUT, self.exchange(method, body)).await {
             Ok(Ok(Reply::Success)) => return Ok(()),
             Ok(Ok(Reply::ErrorStatus(error))) => return Err(error),
@@ -82,7 +86,7 @@ impl Webhook {
 
     /// Sends one request. Fails only if no response arrives.
     async fn exchange(&self, method: Method, body: String) -> Result<Reply, BoxError> {
-        let target = parse(&self.0.current()).ok_or(INVALID_URL_FILE)?;
+        let target = parse(&self.url.current()).ok_or(INVALID_URL_FILE)?;
         let client = HttpClient::for_webhook(&target.origin)?;
         let (head, body) = client.request(build_request(&target, method, body)?).await?.into_parts();
         if head.status.is_success() {

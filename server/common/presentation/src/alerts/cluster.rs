@@ -8,8 +8,7 @@ use crate::health::STORAGE_FULL;
 /// The alerts for the nodes.
 pub fn cluster_alerts(view: &GetClusterResponse) -> Vec<Alert> {
     let Some(leader) = view.members.iter().find(|member| member.leader && member.reachable) else {
-        let refuses_requests = false;
-        return vec![cluster_down_alert(refuses_requests)];
+        return vec![cluster_down_alert(DownCause::Unavailable)];
     };
 
     let mut alerts = Vec::new();
@@ -27,13 +26,24 @@ pub fn cluster_alerts(view: &GetClusterResponse) -> Vec<Alert> {
     alerts
 }
 
-/// The alert for a cluster that is down. `refuses` is true if a node returns a permanent error, such as for an invalid access
-/// token. It is false if the cluster is unreachable or has no leader.
-pub fn cluster_down_alert(refuses: bool) -> Alert {
-    let detail = if refuses {
-        "It refuses the request for alerts. Check the token of `tollgate alerts`, whose log has the error."
-    } else {
-        "It has no leader, or it is unreachable, so probably nothing is granted. Run `tollgate cluster status`, and start the nodes that are down."
+/// Why a cluster counts as down.
+#[derive(Clone, Copy, Debug)]
+pub enum DownCause {
+    /// A node returns a permanent error, such as for an invalid access token.
+    RequestRefused,
+    /// The cluster is unreachable, or has no leader.
+    Unavailable,
+}
+
+/// The alert for a cluster that is down.
+pub fn cluster_down_alert(cause: DownCause) -> Alert {
+    let detail = match cause {
+        DownCause::RequestRefused => {
+            "It refuses the request for alerts. Check the token of `tollgate alerts`, whose log has the error."
+        }
+        DownCause::Unavailable => {
+            "It has no leader, or it is unreachable, so probably nothing is granted. Run `tollgate cluster status`, and start the nodes that are down."
+        }
     };
     CLUSTER_DOWN.alert(
         NO_RESOURCE,

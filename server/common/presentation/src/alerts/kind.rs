@@ -8,6 +8,9 @@ use tollgate_proto::v1::Alert;
 /// The `resource` of an alert that concerns no resource.
 pub const NO_RESOURCE: &str = "";
 
+/// The `subject` of an alert that is about a resource as a whole, and not about a part such as its keys.
+pub const WHOLE_RESOURCE: &str = "";
+
 /// A kind of alert.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Kind {

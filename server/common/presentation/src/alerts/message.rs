@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 
 use super::{
     kind::{CALLBACKS_FAIL, Kind, TENANTS_FAIL},
-    plural,
-    tracker::{Event, Status},
+    lifecycle::Status,
+    tracker::Event,
+    wording::plural,
 };
 use crate::json;
 

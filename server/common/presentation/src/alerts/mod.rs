@@ -7,15 +7,21 @@
 //! are fixed sentences, figures, and the names that operators and workers have chosen.
 
 mod cluster;
+mod deferred;
+mod failures;
 mod kind;
+mod lifecycle;
 mod message;
 mod proxies;
 mod quotas;
+mod resource_health;
 mod resources;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod tracker;
 mod traffic;
+mod wording;
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -23,12 +29,14 @@ use tollgate_proto::v1::Alert;
 
 use self::kind::Kind;
 pub use self::{
-    cluster::{cluster_alerts, cluster_down_alert, test_alert},
+    cluster::{DownCause, cluster_alerts, cluster_down_alert, test_alert},
+    lifecycle::Status,
     message::{Format, message},
     proxies::{proxy_alerts, rejected_config_alert},
     quotas::{Quota, quota_alerts},
-    resources::{FullLimit, ResourceHealth, Tenants, resource_alerts},
-    tracker::{Event, Status, Tracker},
+    resource_health::{FullLimit, ResourceHealth, Tenants},
+    resources::resource_alerts,
+    tracker::{Event, Poll, Tracker},
     traffic::Traffic,
 };
 
@@ -50,15 +58,4 @@ pub fn open(alerts: &[Alert]) -> impl Iterator<Item = &Alert> {
         // True only for the first alert of a resource and subject, which is the most severe.
         seen.insert((&alert.resource, &alert.subject))
     })
-}
-
-/// Escapes a name that a user has chosen, so that no chat program takes it for a mention or a link.
-fn escape_name(name: &str) -> String {
-    // U+200B is an invisible space, which breaks up a mention such as `@here`.
-    name.replace('<', "‹").replace('>', "›").replace('`', "'").replace('@', "@\u{200b}")
-}
-
-/// A count with its noun, such as `1 call` or `1,200 calls`.
-fn plural(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", crate::text::thousands(count), if count == 1 { "" } else { "s" })
 }

@@ -1,38 +1,28 @@
-//! Builds alerts from the proxies' reports: lost proxies, rejected configurations, full stores and stuck deferred calls.
+//! Builds alerts from the proxies' reports: lost proxies, rejected configurations, full stores and failing callbacks.
 //!
-//! A deferred call waits in a proxy's store to be sent later. A resource's deferred calls are its *backlog*. A *dead letter* is a
-//! deferred call that has failed for good, or whose outcome is unknown. A backlog is *stranded* if its proxy is gone.
+//! A proxy sends one report for each upstream (vendor API), and proxies can share a store of deferred calls. Several reports can
+//! therefore describe the same problem, which gets only one alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tollgate_proto::v1::{Alert, Import, ProxyOverview, ProxyUpstream};
+use tollgate_proto::v1::{Alert, ProxyOverview, ProxyUpstream};
 
 use super::{
-    escape_name,
+    deferred::{import_finished_alert, stuck_call_alerts},
     kind::{
-        BACKLOG_PAUSED, BACKLOG_STRANDED, CALLBACKS_FAIL, CONFIG_REJECTED, DEAD_LETTERS, IMPORT_FINISHED,
-        MANY_DEAD_LETTERS, NO_RESOURCE, PROXY_GONE, REFRESHES_HELD, STORE_DOWN, STORE_FULL,
+        BACKLOG_STRANDED, CALLBACKS_FAIL, CONFIG_REJECTED, NO_RESOURCE, PROXY_GONE, REFRESHES_HELD,
+        STORE_DOWN, STORE_FULL,
     },
-    plural,
+    wording::{escape_name, plural},
 };
 use crate::{
-    overview::{backlogs, import_state, imports},
+    overview::{import_state, imports},
     reason::{Impact, Reason},
-    text::{argument, thousands},
 };
-
-const MANY_DEAD_LETTERS_ABOVE: u64 = 200;
 
 /// The alert opens at 99 %, because a store refuses calls just before it is completely full. It ends only below 90 %.
 const STORE_FULL_PERCENT: u32 = 99;
 const STORE_HAS_ROOM_PERCENT: u32 = 90;
-
-/// The deferred calls of one resource that need attention.
-#[derive(Default)]
-struct StuckCalls {
-    dead: u64,
-    paused: u64,
-}
 
 /// The alerts for proxies, backlogs and imports. `stopped` has the last reports of stopped proxies that have no successor.
 pub fn proxy_alerts(proxies: &[ProxyOverview], stopped: &[ProxyOverview]) -> Vec<Alert> {
@@ -162,78 +152,4 @@ fn failing_callbacks_alert(proxies: &[ProxyOverview]) -> Option<Alert> {
         detail,
     );
     Some(Alert { affected, ..alert })
-}
-
-/// The alerts for dead letters and paused calls, which are summed over all stores of a resource.
-fn stuck_call_alerts(all_reports: &[ProxyOverview], stopped: &[ProxyOverview]) -> Vec<Alert> {
-    let mut by_resource = BTreeMap::<&str, StuckCalls>::new();
-    for (_, resource, calls) in backlogs(all_reports) {
-        let stuck = by_resource.entry(resource).or_default();
-        stuck.dead = stuck.dead.saturating_add(calls.failed).saturating_add(calls.unknown);
-        stuck.paused = stuck.paused.saturating_add(calls.paused);
-    }
-
-    let mut alerts = Vec::new();
-    let resources_of_stopped: BTreeSet<_> = backlogs(stopped).map(|(_, resource, _)| resource).collect();
-    for (resource, counts) in by_resource {
-        for mut alert in backlog_alerts(resource, counts) {
-            if resources_of_stopped.contains(resource) {
-                alert.detail += " No proxy serves their store now, so start one first.";
-            }
-            alerts.push(alert);
-        }
-    }
-    alerts
-}
-
-fn backlog_alerts(resource: &str, StuckCalls { dead, paused }: StuckCalls) -> Vec<Alert> {
-    let mut alerts = Vec::new();
-    // Both alerts can apply. They have the same subject, so only the more severe is sent.
-    if dead > MANY_DEAD_LETTERS_ABOVE {
-        let summary = format!("Over {MANY_DEAD_LETTERS_ABOVE} deferred calls to {resource} have failed.");
-        alerts.push(dead_letters_alert(MANY_DEAD_LETTERS, resource, dead, summary));
-    }
-    if dead > 0 {
-        let summary = format!("Deferred calls to {resource} have failed.");
-        alerts.push(dead_letters_alert(DEAD_LETTERS, resource, dead, summary));
-    }
-    if paused > 0 {
-        let summary = format!("Deferred calls to {resource} are paused.");
-        let detail = format!(
-            "The pause holds {}. `tollgate calls status` says why, and `tollgate calls resume` ends it.",
-            plural(paused, "call")
-        );
-        alerts.push(Alert { affected: paused, ..BACKLOG_PAUSED.alert(resource, "backlog", summary, detail) });
-    }
-    alerts
-}
-
-fn dead_letters_alert(kind: super::Kind, resource: &str, dead: u64, summary: String) -> Alert {
-    let detail = format!(
-        "There {} {}. `tollgate calls list --resource {} --state dead` shows why. Retry those that can succeed now, and cancel the others.",
-        if dead == 1 { "is" } else { "are" },
-        plural(dead, "dead letter"),
-        argument(resource)
-    );
-    Alert { calls: dead, affected: dead, ..kind.alert(resource, "dead letters", summary, detail) }
-}
-
-fn import_finished_alert(resource: &str, import: &Import) -> Alert {
-    let name = escape_name(&import.consumer);
-    let failed = import.failed.saturating_add(import.unknown);
-    let advice = if failed > 0 {
-        " Run the import again for the file with each row's result, and correct the failed rows."
-    } else {
-        ""
-    };
-    let detail =
-        format!("{} succeeded, and {} failed.{advice}", plural(import.succeeded, "call"), thousands(failed));
-    let subject = if import.team.is_empty() {
-        name.clone()
-    } else {
-        format!("{name} of {}", escape_name(&import.team))
-    };
-    let alert =
-        IMPORT_FINISHED.alert(resource, &subject, format!("`{name}` to {resource} has finished."), detail);
-    Alert { consumer: name, calls: import.succeeded.saturating_add(failed), ..alert }
 }

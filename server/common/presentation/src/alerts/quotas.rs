@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 use tollgate_proto::v1::Alert;
 
 use super::{
-    escape_name,
     kind::{Kind, QUOTA_70, QUOTA_90, QUOTA_USED_UP, QUOTA_WILL_NOT_LAST},
-    plural,
     traffic::Traffic,
+    wording::{escape_name, plural},
 };
 use crate::text::{argument, duration::human, thousands};
 

@@ -33,9 +33,13 @@ impl Poller {
         let mut events = Vec::new();
         for step in 0..seconds / POLL_INTERVAL_SECS {
             self.now += Duration::from_secs(POLL_INTERVAL_SECS);
-            for event in
-                self.tracker.observe(alerts_at(step), is_complete, (self.now, SystemTime::UNIX_EPOCH))
-            {
+            let poll = Poll {
+                alerts: alerts_at(step),
+                is_complete,
+                now: self.now,
+                wall_time: SystemTime::UNIX_EPOCH,
+            };
+            for event in self.tracker.observe(poll) {
                 events.push(format!("{:?} {}", event.status, event.alert.kind));
             }
         }
@@ -162,7 +166,10 @@ fn open_alerts_are_not_resolved_while_the_cluster_is_unreachable() {
     poller.poll_for_secs(60, &alerts_at_quota_usage(7_000));
 
     poller.is_cluster_unreachable = true;
-    assert_eq!(poller.poll_for_secs(600, &[cluster_down_alert(false)]), ["Firing cluster_down"]);
+    assert_eq!(
+        poller.poll_for_secs(600, &[cluster_down_alert(DownCause::Unavailable)]),
+        ["Firing cluster_down"]
+    );
 
     poller.is_cluster_unreachable = false;
     assert_eq!(poller.poll_for_secs(600, &alerts_at_quota_usage(7_000)), ["Resolved cluster_down"]);

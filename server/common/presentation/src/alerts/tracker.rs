@@ -1,12 +1,7 @@
-//! Decides when to send an alert, and when to resolve it. The caller polls the cluster, and passes the current alert conditions
-//! to `Tracker::observe`. An alert is pending until its condition has lasted for its kind's delay, and then open until the
-//! condition has been gone for a while.
+//! Turns successive polls of a cluster's alert conditions into the events to send. Each alert has its own `Tracked` state.
 //!
-//! An alert's *subject* is the thing that it is about, such as `node 2`, `limit daily` or an import. Its *kind* says what is
-//! wrong, such as `quota_90`. Among the alerts with the same resource and subject, the most severe *hides* the others.
-//!
-//! A notice is a one-time alert, such as a finished import, which is never open or resolved. A *fading* condition is too weak to
-//! open an alert, but keeps an open alert from ending.
+//! Among the alerts with the same resource and subject, the most severe hides the others. For example, a quota that jumps to
+//! 95 % raises both `quota_70` and `quota_90` for the subject `limit daily`, but only `quota_90` is sent.
 
 use std::{
     cmp::Reverse,
@@ -16,45 +11,21 @@ use std::{
 
 use tollgate_proto::v1::Alert;
 
-use super::kind::{CLUSTER_DOWN, DISK_FULL, Kind};
+use super::{
+    kind::{CLUSTER_DOWN, DISK_FULL, Kind},
+    lifecycle::{Status, Step, Tracked},
+};
 
-/// An alert ends when its condition has been gone for this long.
-const RESOLVE_AFTER: Duration = Duration::from_secs(120);
-
-/// Replaces [`RESOLVE_AFTER`] for an alert that has returned within [`RELAPSE_WITHIN`] of its end.
-const RESOLVE_RELAPSE_AFTER: Duration = Duration::from_secs(3_600);
-const RELAPSE_WITHIN: Duration = Duration::from_secs(3_600);
-
-/// A pending alert is dropped if its condition disappears for longer than this, or for longer than its kind's delay.
-const GAP_MAX: Duration = Duration::from_secs(60);
-
-/// The minimum interval between repeats of a notice, after the first `UNTHROTTLED_NOTICES_MAX` messages. Without it, a tool that
-/// submits rows one by one would cause an "import finished" message for each row.
-const NOTICE_REPEAT_INTERVAL: Duration = Duration::from_secs(900);
-const UNTHROTTLED_NOTICES_MAX: u32 = 3;
-
-/// An open alert is sent again after this time if its number of calls has grown. An alert about failed deferred calls can stay
-/// open for weeks, and would otherwise hide new failures.
-const REMINDER_AFTER: Duration = Duration::from_secs(86_400);
-
-/// An open alert is sent again when its `affected` count (of tenants, keys or calls) reaches this multiple of its *baseline*,
-/// which is the count in its last message.
-const GROWTH_FACTOR: u64 = 3;
-
-/// How long `affected` must stay below the baseline before the baseline is lowered. This keeps a fluctuating count from looking
-/// like repeated growth.
-const LOWER_BASELINE_AFTER: Duration = Duration::from_secs(900);
-
-/// A notice is remembered for this long, because a proxy that is away does not report its imports.
-const NOTICE_RETENTION: Duration = Duration::from_secs(7 * 86_400);
-
-/// Whether an alert has begun or ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
-    /// It has begun.
-    Firing,
-    /// It has ended.
-    Resolved,
+/// The result of asking a cluster for its alerts once.
+pub struct Poll {
+    /// The conditions that hold now.
+    pub alerts: Vec<Alert>,
+    /// If false, `alerts` may lack some conditions, so no open alert is resolved.
+    pub is_complete: bool,
+    /// The time on a monotonic clock, which measures delays.
+    pub now: Duration,
+    /// The time that the events show.
+    pub wall_time: SystemTime,
 }
 
 /// A change of an alert, which is sent to the webhook.
@@ -80,59 +51,10 @@ pub struct Tracker {
 /// The alerts of one subject, by the rank and name of their kind, starting with the most severe.
 type ByKind = BTreeMap<(Reverse<Option<usize>>, String), Tracked>;
 
-/// The state of one alert. Its `Duration` fields are moments on the monotonic clock that `observe` is given.
-struct Tracked {
-    alert: Alert,
-    /// When the condition last held, or was assumed to hold.
-    last_seen: Duration,
-    state: State,
-    /// When the alert was last resolved.
-    resolved_at: Option<Duration>,
-    /// When the alert was last sent as firing.
-    sent_at: Duration,
-    /// How often it was sent as firing.
-    sent_times: u32,
-    /// The part of `alert.calls` that has already been announced. `alert.calls` counts failed deferred calls, or the calls of a
-    /// finished import. If it exceeds this number, there is something new to tell.
-    sent_calls: u64,
-    baseline: Baseline,
-}
-
-/// The value of an alert's `affected` count from which growth is measured.
-struct Baseline {
-    affected: u64,
-    /// When the alert's count was last at least this high.
-    reached_at: Duration,
-}
-
-impl Baseline {
-    /// Records the current count. Lowers the baseline once the count has stayed below it for long enough.
-    fn update(&mut self, affected: u64, now: Duration) {
-        if affected >= self.affected {
-            self.reached_at = now;
-        } else if now - self.reached_at >= LOWER_BASELINE_AFTER {
-            *self = Baseline { affected, reached_at: now };
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    Absent,
-    Pending { since: Duration },
-    // `is_sent` is false if a more severe alert has kept this one from being sent.
-    Open { is_sent: bool, resolve_after: Duration },
-}
-
 impl Tracker {
-    /// Records the conditions that hold now, and returns the events to send. `now` is monotonic time, and `at` is the wall time
-    /// for the events. If `is_complete` is false, `alerts` may lack some conditions, so no open alert is resolved.
-    pub fn observe(
-        &mut self,
-        alerts: Vec<Alert>,
-        is_complete: bool,
-        (now, at): (Duration, SystemTime),
-    ) -> Vec<Event> {
+    /// Records a poll, and returns the events to send.
+    pub fn observe(&mut self, poll: Poll) -> Vec<Event> {
+        let Poll { alerts, is_complete, now, wall_time } = poll;
         // While the cluster grants nothing, the absence of failed calls does not prove a recovery.
         let grants_nothing = alerts.iter().any(|alert| [CLUSTER_DOWN, DISK_FULL].contains(&Kind::of(alert)));
         let can_resolve = is_complete && !grants_nothing;
@@ -143,7 +65,7 @@ impl Tracker {
 
         let mut events = Vec::new();
         for kinds in self.subjects.values_mut() {
-            events.extend(advance_subject(kinds, can_resolve, now, at));
+            events.extend(advance_subject(kinds, can_resolve, now, wall_time));
             kinds.retain(|_, tracked| tracked.is_remembered(now));
         }
         self.subjects.retain(|_, kinds| !kinds.is_empty());
@@ -169,157 +91,9 @@ fn advance_subject(kinds: &mut ByKind, can_resolve: bool, now: Duration, at: Sys
     let mut events = Vec::new();
     let mut is_hidden = false;
     for tracked in kinds.values_mut() {
-        let status = tracked.advance(now, can_resolve, is_hidden);
+        let status = tracked.advance(Step { now, can_resolve, is_hidden });
         events.extend(status.map(|status| Event { status, alert: tracked.alert.clone(), at }));
-        if status == Some(Status::Firing) {
-            tracked.mark_sent(now);
-        }
-        is_hidden |= status.is_some() || matches!(tracked.state, State::Open { .. });
+        is_hidden |= status.is_some() || tracked.is_open();
     }
     events
-}
-
-impl Tracked {
-    fn new(alert: Alert, sent_calls: u64, now: Duration) -> Tracked {
-        Tracked {
-            alert,
-            last_seen: now,
-            state: State::Absent,
-            resolved_at: None,
-            sent_at: now,
-            sent_times: 0,
-            sent_calls,
-            baseline: Baseline { affected: 0, reached_at: now },
-        }
-    }
-
-    fn mark_sent(&mut self, now: Duration) {
-        self.sent_at = now;
-        self.sent_times = self.sent_times.saturating_add(1);
-        self.sent_calls = self.alert.calls;
-        self.baseline = Baseline { affected: self.alert.affected, reached_at: now };
-    }
-
-    /// Records that the current poll has found this condition: updates the counts from which growth is measured, and makes an
-    /// absent alert pending. It sends nothing; `advance` decides that afterwards.
-    fn mark_seen(&mut self, alert: Alert, now: Duration) {
-        if alert.is_fading && !matches!(self.state, State::Open { .. }) {
-            return;
-        }
-        self.baseline.update(alert.affected, now);
-        // Lower `sent_calls` when an import's old results expire, so that new calls still show up as an increase.
-        self.sent_calls = self.sent_calls.min(alert.calls);
-        if self.should_start_delay(&alert) {
-            self.state = State::Pending { since: now };
-        }
-        self.alert = alert;
-        self.last_seen = now;
-    }
-
-    /// Whether the newly polled `alert` starts the delay after which it is sent.
-    fn should_start_delay(&self, alert: &Alert) -> bool {
-        if Kind::of(alert).is_notice() {
-            // The delay starts anew whenever the import grows, so that the notice waits until the import is quiet.
-            let has_unannounced_calls = alert.calls > self.sent_calls;
-            let has_grown_since_last_seen = alert.calls > self.alert.calls;
-            has_unannounced_calls && (self.state == State::Absent || has_grown_since_last_seen)
-        } else {
-            self.state == State::Absent
-        }
-    }
-
-    /// Moves the alert to its next state. Returns the status to send, if any.
-    fn advance(&mut self, now: Duration, can_resolve: bool, is_hidden: bool) -> Option<Status> {
-        match self.state {
-            State::Absent => None,
-            State::Pending { since } => self.advance_pending(since, now, is_hidden),
-            State::Open { .. } if !can_resolve => {
-                // This poll proves no recovery, so assume that the condition still holds.
-                self.last_seen = now;
-                None
-            }
-            State::Open { is_sent, resolve_after } => {
-                self.advance_open(is_sent, resolve_after, now, is_hidden)
-            }
-        }
-    }
-
-    fn advance_pending(&mut self, since: Duration, now: Duration, is_hidden: bool) -> Option<Status> {
-        let kind = Kind::of(&self.alert);
-        let absent_for = now - self.last_seen;
-        // If this poll has found the condition, `mark_seen` has just set `last_seen` to `now`.
-        let holds_now = absent_for.is_zero();
-        if absent_for > kind.delay.min(GAP_MAX) {
-            self.state = State::Absent;
-            return None;
-        }
-        if !holds_now || now - since < kind.delay {
-            return None;
-        }
-
-        // A notice is sent, but never becomes an open alert.
-        if kind.is_notice() {
-            if self.is_notice_throttled(now) {
-                return None;
-            }
-            self.state = State::Absent;
-            return Some(Status::Firing);
-        }
-
-        let resolve_after =
-            if self.is_within_relapse_period(now) { RESOLVE_RELAPSE_AFTER } else { RESOLVE_AFTER };
-        self.state = State::Open { is_sent: !is_hidden, resolve_after };
-        if is_hidden { None } else { Some(Status::Firing) }
-    }
-
-    fn advance_open(
-        &mut self,
-        is_sent: bool,
-        resolve_after: Duration,
-        now: Duration,
-        is_hidden: bool,
-    ) -> Option<Status> {
-        let absent_for = now - self.last_seen;
-        let holds_now = absent_for.is_zero();
-        if absent_for >= resolve_after {
-            self.state = State::Absent;
-            self.resolved_at = Some(now);
-            return if is_sent && !is_hidden { Some(Status::Resolved) } else { None };
-        }
-        if is_hidden || !holds_now {
-            return None;
-        }
-
-        // Send this alert now that the more severe alert that hid it has ended. Otherwise all would seem to be well.
-        if !is_sent && !self.alert.is_fading {
-            self.state = State::Open { is_sent: true, resolve_after };
-            return Some(Status::Firing);
-        }
-        if is_sent && self.should_resend(now) { Some(Status::Firing) } else { None }
-    }
-
-    fn is_notice_throttled(&self, now: Duration) -> bool {
-        self.sent_times >= UNTHROTTLED_NOTICES_MAX && now - self.sent_at < NOTICE_REPEAT_INTERVAL
-    }
-
-    /// Whether an open alert has become so much worse since its last message that it is sent again.
-    fn should_resend(&self, now: Duration) -> bool {
-        let since_message = now - self.sent_at;
-        if self.alert.is_fading || since_message < Kind::of(&self.alert).delay {
-            return false;
-        }
-        let has_multiplied = self.alert.affected / GROWTH_FACTOR >= self.baseline.affected.max(1);
-        let is_reminder_due = self.alert.calls > self.sent_calls && since_message >= REMINDER_AFTER;
-        has_multiplied || is_reminder_due
-    }
-
-    /// Whether the entry is still needed. An absent alert is kept to avoid repeating a notice, or to recognize a relapse.
-    fn is_remembered(&self, now: Duration) -> bool {
-        let is_recent_notice = Kind::of(&self.alert).is_notice() && now - self.last_seen < NOTICE_RETENTION;
-        self.state != State::Absent || is_recent_notice || self.is_within_relapse_period(now)
-    }
-
-    fn is_within_relapse_period(&self, now: Duration) -> bool {
-        self.resolved_at.is_some_and(|resolved_at| now - resolved_at < RELAPSE_WITHIN)
-    }
 }

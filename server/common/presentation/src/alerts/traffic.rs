@@ -7,6 +7,9 @@ use tollgate_proto::v1::{GetHistoryResponse, ResourceHistory};
 
 use crate::text::duration::from_wire;
 
+pub(super) const HALF_A_MINUTE: Duration = Duration::from_secs(30);
+pub(super) const FIVE_MINUTES: Duration = Duration::from_secs(300);
+
 /// The history of the last hour, and perhaps those of the last day and week, in that order.
 #[derive(Default)]
 pub struct Traffic(pub Vec<GetHistoryResponse>);

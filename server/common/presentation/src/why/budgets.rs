@@ -7,19 +7,19 @@ use tollgate_proto::v1::{
     Blocker, BudgetFigures, ConsumerFigures, CounterFigures, GetResourceUsageResponse, LimitFigures,
 };
 
-use super::{Obstacle, State, delays::name_of_consumer, list};
+use super::{delays::name_of_consumer, obstacle::Obstacle, wording::list};
 use crate::text::{duration, thousands};
 
 pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     let mut obstacles = Vec::new();
     for budget in usage.budgets.iter().filter(|budget| !budget.open) {
-        obstacles.push(limited(closed_sentence(budget)));
+        obstacles.push(Obstacle::limited(closed_sentence(budget)));
     }
     obstacles.extend(usage.budgets.iter().flat_map(reached_ceilings));
     for limit in &usage.limits {
         for counter in &limit.counters {
             if let Some(sentence) = all_reserved_sentence(usage, limit, counter) {
-                obstacles.push(limited(sentence).with_limit(&limit.limit));
+                obstacles.push(Obstacle::limited(sentence).with_limit(&limit.limit));
             }
         }
     }
@@ -66,10 +66,6 @@ fn is_active(consumer: &ConsumerFigures) -> bool {
     !consumer.uses.is_empty() || consumer.waiting_high + consumer.waiting_medium + consumer.waiting_low > 0
 }
 
-fn limited(sentence: String) -> Obstacle {
-    Obstacle::new(State::Limited, sentence)
-}
-
 fn closed_sentence(budget: &BudgetFigures) -> String {
     let until = match budget.changes_in {
         Some(_) => format!(" for another {}", duration::wire(budget.changes_in)),
@@ -85,7 +81,7 @@ fn closed_sentence(budget: &BudgetFigures) -> String {
 fn reached_ceilings(budget: &BudgetFigures) -> impl Iterator<Item = Obstacle> {
     let spent = budget.uses.iter().filter(|share| share.ceiling > 0 && share.used >= share.ceiling);
     spent.map(|share| {
-        limited(format!(
+        Obstacle::limited(format!(
             "The budget `{}` has had its share of `{}`{}: {} of {}.",
             budget.budget,
             share.limit,

@@ -4,7 +4,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use tollgate_proto::v1::{BlockedRequests, Blocker, CallTimes, GetResourceUsageResponse};
 
-use super::{Obstacle, State, list, pluralize};
+use super::{
+    obstacle::Obstacle,
+    wording::{list, pluralize},
+};
 use crate::text::duration;
 
 /// The requests that one cause blocks.
@@ -27,7 +30,7 @@ pub fn obstacles(usage: &GetResourceUsageResponse) -> impl Iterator<Item = Obsta
             &format!("request{of_consumers} waits"),
             &format!("requests{of_consumers} wait"),
         );
-        let obstacle = Obstacle::new(State::Limited, format!("{requests} because of {cause}."));
+        let obstacle = Obstacle::limited(format!("{requests} because of {cause}."));
         if limit.is_empty() { obstacle } else { obstacle.with_limit(&limit) }
     })
 }
@@ -36,7 +39,7 @@ pub fn obstacles(usage: &GetResourceUsageResponse) -> impl Iterator<Item = Obsta
 pub fn backlog(usage: &GetResourceUsageResponse) -> Option<Obstacle> {
     let calls = pluralize(usage.deferred_calls, "deferred call waits", "deferred calls wait");
     let sentence = format!("{calls} in a proxy's store. `tollgate calls status` says for how long.");
-    (usage.deferred_calls > 0).then(|| Obstacle::new(State::Limited, sentence))
+    (usage.deferred_calls > 0).then(|| Obstacle::limited(sentence))
 }
 
 /// One sentence for each cause of recent denials. Denials do not count as failed calls, because the caller can ask again.

@@ -2,7 +2,7 @@
 
 use tollgate_proto::v1::{CircuitState, GetResourceUsageResponse, ProxyProblem};
 
-use super::{State, pluralize, vendor::conditions_in_use};
+use super::{obstacle::State, vendor::conditions_in_use, wording::pluralize};
 use crate::{
     reason::Reason,
     text::{by_cause, cause_of_failure},

@@ -2,7 +2,12 @@
 
 use tollgate_proto::v1::{FullestInstance, InstancesOverview};
 
-use super::{Explanation, State, TEMPLATE_IS_OPEN, list, percent, pluralize, waiting_sentence};
+use super::{
+    Explanation, TEMPLATE_IS_OPEN,
+    obstacle::State,
+    percent, waiting_sentence,
+    wording::{list, pluralize},
+};
 use crate::text::{duration::from_wire, thousands};
 
 impl Explanation {

@@ -6,7 +6,12 @@ use tollgate_proto::v1::{
     CounterFigures, GetResourceUsageResponse, HeldSlot, Limit, LimitFigures, Scope, limit::Kind,
 };
 
-use super::{Obstacle, SOON, State, list, slots};
+use super::{
+    SOON,
+    obstacle::{Obstacle, State},
+    slots,
+    wording::list,
+};
 use crate::text::{
     duration::{from_wire, human},
     thousands,

@@ -9,9 +9,13 @@ mod delays;
 mod failures;
 mod gauge;
 mod instances;
+mod keys;
 mod limits;
+mod obstacle;
+mod paces;
 mod slots;
 mod vendor;
+mod wording;
 
 #[cfg(test)]
 mod tests;
@@ -25,8 +29,10 @@ pub use self::{
     delays::call_times,
     gauge::{NEAR_PERCENT, percent},
     instances::instance_sentences,
+    obstacle::State,
     slots::{LoweredSlots, lowered_slots},
 };
+use self::{obstacle::Obstacle, wording::pluralize};
 use crate::{
     health::STORAGE_FULL,
     text::{
@@ -43,17 +49,6 @@ const ANY_LIMIT: Option<&str> = None;
 
 const TEMPLATE_IS_OPEN: &str = "Each instance of this template grants permits within its own limits.";
 
-/// How well permits are granted, the worst first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum State {
-    /// None are granted, and that will not change soon.
-    Stopped,
-    /// Some have to wait: for a moment, or for certain operations, keys or consumers.
-    Limited,
-    /// All limits have room.
-    Granting,
-}
-
 /// The state of a resource, with the sentences that explain it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Explanation {
@@ -69,24 +64,6 @@ pub struct Explanation {
     pub gauge: Option<FullestLimit>,
     /// The sentence about the times of recent calls, which stays the last one.
     times: Option<String>,
-}
-
-/// One reason why requests wait, such as a pause or a full limit.
-struct Obstacle {
-    state: State,
-    sentence: String,
-    /// The limit that the sentence names.
-    limit: Option<String>,
-}
-
-impl Obstacle {
-    fn new(state: State, sentence: String) -> Obstacle {
-        Obstacle { state, sentence, limit: None }
-    }
-
-    fn with_limit(self, limit: &str) -> Obstacle {
-        Obstacle { limit: Some(limit.to_owned()), ..self }
-    }
 }
 
 /// The main sentences of an explanation, and the gauge that goes with the first of them.
@@ -120,17 +97,6 @@ impl Explanation {
     /// The explanation of the resource `name`, as JSON.
     pub fn json(&self, name: &str) -> Value {
         json!({ "name": name, "state": self.state.word(), "failing": self.failing, "sentences": self.sentences })
-    }
-}
-
-impl State {
-    /// The state's name in JSON and on screens.
-    pub fn word(self) -> &'static str {
-        match self {
-            State::Stopped => "stopped",
-            State::Limited => "limited",
-            State::Granting => "granting",
-        }
     }
 }
 
@@ -242,23 +208,4 @@ fn waiting_sentence(waiting: u64, oldest: Option<Duration>) -> Option<String> {
         }
         _ => format!("{requests} for a permit."),
     })
-}
-
-/// A number with its singular or plural words: `1 request waits`, `1,200 requests wait`.
-fn pluralize(number: u64, one: &str, many: &str) -> String {
-    format!("{} {}", thousands(number), if number == 1 { one } else { many })
-}
-
-/// Joins items for a sentence: `a`, `a and b`, or `a, b, c and 4 more`.
-fn list(items: &[String]) -> String {
-    const SHOWN: usize = 3;
-    if items.len() > SHOWN {
-        let others = (items.len() - SHOWN) as u64;
-        return format!("{} and {} more", items[..SHOWN].join(", "), thousands(others));
-    }
-    match items {
-        [] => String::new(),
-        [only] => only.clone(),
-        [rest @ .., last] => format!("{} and {last}", rest.join(", ")),
-    }
 }

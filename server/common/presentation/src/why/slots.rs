@@ -4,7 +4,11 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use tollgate_proto::v1::{CounterFigures, GetResourceUsageResponse, HeldSlot, Refusals, limit::Kind};
 
-use super::{Obstacle, State, list, pluralize, vendor::refusals_phrase};
+use super::{
+    obstacle::Obstacle,
+    paces::refusals_phrase,
+    wording::{list, pluralize},
+};
 use crate::text::{
     duration::{self, from_wire, human},
     thousands,
@@ -74,7 +78,7 @@ fn lowered_slots_obstacle(slots: LoweredSlots<'_>) -> Obstacle {
         thousands(usable),
         thousands(defined),
     );
-    Obstacle::new(State::Limited, sentence).with_limit(limit)
+    Obstacle::limited(sentence).with_limit(limit)
 }
 
 /// Says who holds all slots of a limit, as the reason in a sentence. Also returns for how long that will probably last.

@@ -1,0 +1,114 @@
+//! The facts about one resource from which its alerts are built. A node collects them from its limiter and the proxies' reports.
+
+use std::collections::BTreeMap;
+
+use tollgate_proto::v1::{ProxyOverview, ProxyUpstream};
+
+use super::proxies::cause;
+use crate::reason::{Impact, Reason};
+
+/// The minimum number of failures or refusals for an alert. Fewer could be a coincidence.
+pub(super) const CALLS_MIN: u64 = 3;
+
+/// What is wrong with a resource or a template.
+#[derive(Default)]
+pub struct ResourceHealth<'a> {
+    /// Nothing is granted, and no used-up quota explains that.
+    pub is_stopped: bool,
+    /// A quota is used up.
+    pub is_out_of_quota: bool,
+    /// The vendor has asked some or all calls to wait for over a minute.
+    pub has_long_vendor_wait: bool,
+    /// An operator or a proxy has paused the resource.
+    pub is_paused: bool,
+    /// A limit that has no room.
+    pub full_limit: Option<FullLimit>,
+    /// No request waits, and every limit has room.
+    pub has_room: bool,
+    /// The number of keys that are out of use because the vendor has rejected them.
+    pub rejected_keys: u64,
+    /// A circuit is open because the vendor fails.
+    pub is_circuit_open: bool,
+    /// The calls that have failed in the last 5 minutes, by cause.
+    pub failures: BTreeMap<String, u64>,
+    /// How many of those calls have failed because of the credential.
+    pub rejected_calls: u64,
+    /// The vendor has served a call after the last failure.
+    pub is_served_since_failure: bool,
+    /// Requests are blocked, but only by budgets, as an operator has intended.
+    pub waits_only_for_budgets: bool,
+    /// Imports wait for a limit, which is their purpose, and no other caller is blocked.
+    pub only_imports_wait: bool,
+    /// The proxies that serve the resource.
+    pub proxies: Vec<&'a ProxyOverview>,
+    /// The last reports of stopped proxies that have no successor.
+    pub unresolved: Vec<&'a ProxyOverview>,
+    /// The instances of a template.
+    pub tenants: Tenants,
+}
+
+/// The kind and the name of a limit that has no room.
+#[derive(Clone)]
+pub enum FullLimit {
+    /// A bucket or a window.
+    Rate(String),
+    /// A concurrency limit.
+    Slots(String),
+}
+
+/// How many instances of a template need attention.
+#[derive(Clone, Copy, Default)]
+pub struct Tenants {
+    /// Nothing is granted to them, and no used-up quota explains that.
+    pub stopped: u64,
+    /// The vendor rejects their credential, or their circuit is open.
+    pub failing: u64,
+    /// How many of the failing instances have an open circuit.
+    pub with_open_circuit: u64,
+}
+
+impl ResourceHealth<'_> {
+    /// The reports about this resource from running proxies, and from stopped proxies without a successor.
+    pub(super) fn proxy_reports(&self) -> impl Iterator<Item = &ProxyUpstream> {
+        self.proxies.iter().chain(&self.unresolved).filter_map(|proxy| proxy.upstream.as_ref())
+    }
+
+    /// Why calls through a running proxy fail, unless another alert says so.
+    pub(super) fn proxy_cause(&self) -> Option<Reason> {
+        let causes = self.proxies.iter().filter_map(|proxy| cause(proxy.upstream.as_ref()?));
+        // If proxies disagree, take the cause that `Reason` declares first.
+        causes.filter(|reason| self.needs_failure_alert(*reason)).min()
+    }
+
+    fn needs_failure_alert(&self, reason: Reason) -> bool {
+        // A proxy keeps reporting `LimitReached` for a while after the limit has recovered.
+        if reason == Reason::LimitReached && self.has_limit_recovered() {
+            return false;
+        }
+        match reason.impact() {
+            Some(Impact::CallsFail) => true,
+            Some(Impact::LongWaits) => !self.are_waits_explained(),
+            // The other impacts have their own kinds of alert, and a reason without an impact has no alert.
+            _ => false,
+        }
+    }
+
+    fn has_limit_recovered(&self) -> bool {
+        // Even a limit with room refuses a call that costs more than is left. `awaits_success` means that the proxy's last calls
+        // have failed.
+        let calls_still_fail =
+            self.proxy_reports().any(|upstream| upstream.calls > 0 && upstream.awaits_success);
+        self.has_room && !calls_still_fail
+    }
+
+    /// Whether long waits have an alert of their own, or are intended.
+    fn are_waits_explained(&self) -> bool {
+        self.is_stopped || self.has_long_vendor_wait || self.is_out_of_quota || self.waits_only_for_budgets
+    }
+
+    /// Whether the vendor rejects the credential, or a circuit is open.
+    pub fn keeps_failing(&self) -> bool {
+        let is_rejected = self.rejected_calls >= CALLS_MIN && !self.is_served_since_failure;
+        self.is_circuit_open || self.rejected_keys > 0 || is_rejected
+    }
+}

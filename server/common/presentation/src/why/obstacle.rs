@@ -1,0 +1,45 @@
+//! A reason why requests wait, and how badly it affects a resource.
+
+/// How well permits are granted, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum State {
+    /// None are granted, and that will not change soon.
+    Stopped,
+    /// Some have to wait: for a moment, or for certain operations, keys or consumers.
+    Limited,
+    /// All limits have room.
+    Granting,
+}
+
+impl State {
+    /// The state's name in JSON and on screens.
+    pub fn word(self) -> &'static str {
+        match self {
+            State::Stopped => "stopped",
+            State::Limited => "limited",
+            State::Granting => "granting",
+        }
+    }
+}
+
+/// One reason why requests wait, such as a pause or a full limit.
+pub(super) struct Obstacle {
+    pub state: State,
+    pub sentence: String,
+    /// The limit that the sentence names.
+    pub limit: Option<String>,
+}
+
+impl Obstacle {
+    pub(super) fn new(state: State, sentence: String) -> Obstacle {
+        Obstacle { state, sentence, limit: None }
+    }
+
+    pub(super) fn limited(sentence: String) -> Obstacle {
+        Obstacle::new(State::Limited, sentence)
+    }
+
+    pub(super) fn with_limit(self, limit: &str) -> Obstacle {
+        Obstacle { limit: Some(limit.to_owned()), ..self }
+    }
+}
