@@ -23,7 +23,7 @@ use crate::{
         WaitLabels, outcome_label, reason_label,
     },
     seconds,
-    series::{CachedCount, Labels, SERIES_MAX, Series},
+    series::{CachedCount, SERIES_MAX},
 };
 
 /// The maximum number of permits whose calls were counted before their release. The oldest are forgotten first.
@@ -55,17 +55,15 @@ struct ResourceCounts {
     failures: HashMap<FailureCause, CachedCount>,
     by_consumer: HashMap<Label, CachedCount>,
     unknown_operations: CachedCount,
-    /// When the last unknown operation was logged.
-    unknown_logged_at: Option<Nanos>,
-    /// When the node last warned that a limit of this resource counts nothing.
-    uncounted_logged_at: Option<Nanos>,
+    unknown_operation_warning: WarningThrottle,
+    uncounted_calls_warning: WarningThrottle,
 }
 
 impl ResourceCounts {
     fn count_consumer_grant(&mut self, metrics: &Metrics, resource: &ResourceName, consumer: &Label) {
-        // `CachedCount::add` returns false if its series has been evicted, which must then be looked up again.
+        // A series that has been evicted must be looked up again.
         if let Some(cached) = self.by_consumer.get(consumer)
-            && cached.add(1)
+            && cached.try_add(1)
         {
             return;
         }
@@ -105,13 +103,21 @@ impl ResourceCounts {
 /// thousand times a second.
 const WARNING_INTERVAL: Nanos = Nanos::from_secs(60);
 
-/// Returns whether the last warning, at `logged_at`, is old enough to be repeated. If so, sets `logged_at` to `now`.
-fn claim_warning(logged_at: &mut Option<Nanos>, now: Nanos) -> bool {
-    let is_due = logged_at.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
-    if is_due {
-        *logged_at = Some(now);
+/// Allows one warning in each `WARNING_INTERVAL`.
+#[derive(Default)]
+struct WarningThrottle {
+    logged_at: Option<Nanos>,
+}
+
+impl WarningThrottle {
+    /// Returns whether the caller may warn now. If so, starts the next interval.
+    fn claim(&mut self, now: Nanos) -> bool {
+        let is_due = self.logged_at.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
+        if is_due {
+            self.logged_at = Some(now);
+        }
+        is_due
     }
-    is_due
 }
 
 struct DenialCount {
@@ -126,7 +132,13 @@ impl Counts {
     }
 
     /// Counts the result of a command, and records how long the command waited.
-    pub fn count(&mut self, answer: &CommandResult, waited: Nanos, about: &CallSubject, limiter: &Limiter) {
+    pub fn count_decision(
+        &mut self,
+        answer: &CommandResult,
+        waited: Nanos,
+        about: &CallSubject,
+        limiter: &Limiter,
+    ) {
         if !waited.is_zero() {
             self.observe_wait(wait_label(answer), waited);
         }
@@ -149,7 +161,11 @@ impl Counts {
             Ok(CommandOutcome::Shared(_)) => {
                 let Some(resource) = series_name(0) else { return };
                 let (metrics, counts) = self.counts_of(resource);
-                add(&mut counts.results_shared, &metrics.results_shared, || ResourceLabels::new(resource), 1);
+                metrics.results_shared.add_cached(
+                    &mut counts.results_shared,
+                    || ResourceLabels::new(resource),
+                    1,
+                );
             }
             _ => {}
         }
@@ -157,10 +173,10 @@ impl Counts {
 
     fn count_grant(&mut self, resource: &ResourceName, waited: Nanos, consumer: &Label) {
         let (metrics, counts) = self.counts_of(resource);
-        add(&mut counts.grants, &metrics.grants, || ResourceLabels::new(resource), 1);
-        add(&mut counts.waited, &metrics.waited, || ResourceLabels::new(resource), waited.as_nanos());
+        metrics.grants.add_cached(&mut counts.grants, || ResourceLabels::new(resource), 1);
+        metrics.waited.add_cached(&mut counts.waited, || ResourceLabels::new(resource), waited.as_nanos());
         // Add 0 to create the series now. Prometheus needs an earlier sample to see the first release as an increase.
-        add(&mut counts.held, &metrics.held, || ResourceLabels::new(resource), 0);
+        metrics.held.add_cached(&mut counts.held, || ResourceLabels::new(resource), 0);
         counts.count_consumer_grant(metrics, resource, consumer);
     }
 
@@ -169,13 +185,13 @@ impl Counts {
         let reason = reason_label(&denial.reason);
         let (metrics, counts) = self.counts_of(resource);
         let labels = || DenialLabels::new(resource, limit, reason);
-        add(counts.denials_mut(limit, reason), &metrics.denials, labels, 1);
+        metrics.denials.add_cached(counts.denials_mut(limit, reason), labels, 1);
     }
 
     /// Counts a request that was refused because the waiting queue was full.
     pub fn count_queue_full(&mut self, resource: &ResourceName) {
         let (metrics, counts) = self.counts_of(resource);
-        add(&mut counts.queue_full, &metrics.queue_full, || ResourceLabels::new(resource), 1);
+        metrics.queue_full.add_cached(&mut counts.queue_full, || ResourceLabels::new(resource), 1);
     }
 
     /// Counts a call to a vendor once, whether it was reported, released, or both.
@@ -185,49 +201,43 @@ impl Counts {
 
         // Only a release has `held_for`. A report of the same call may have come before it.
         let is_release = held_for.is_some();
-        // Skip the report of a cancelled call. The client still waits for the response, and its release will have the outcome.
-        if permit.is_some() && !is_release && *outcome == CallOutcome::Unknown {
-            return;
-        }
-        let is_already_counted = self.track_permit(*permit, is_release);
+        let is_already_counted = match *permit {
+            None => false,
+            Some(permit) if is_release => self.reported.remove(&permit),
+            // Skip the report of a cancelled call. The client still waits for the response, and its release will have the outcome.
+            Some(_) if *outcome == CallOutcome::Unknown => return,
+            Some(permit) => self.remember_report(permit),
+        };
 
         let (metrics, counts) = self.counts_of(resource);
         if let Some(held_for) = held_for {
             metrics.releases.get_or_create(&OutcomeLabels { outcome: outcome_label(*outcome) }).inc();
             metrics.hold_seconds.observe(seconds(*held_for));
-            add(&mut counts.held, &metrics.held, || ResourceLabels::new(resource), held_for.as_nanos());
+            metrics.held.add_cached(&mut counts.held, || ResourceLabels::new(resource), held_for.as_nanos());
         }
         if is_already_counted {
             return;
         }
         if *outcome != CallOutcome::NotSent {
             let labels = || ResourceOutcomeLabels::new(resource, outcome_label(*outcome));
-            add(counts.vendor_calls_mut(*outcome), &metrics.vendor_calls, labels, 1);
+            metrics.vendor_calls.add_cached(counts.vendor_calls_mut(*outcome), labels, 1);
         }
         if let Some(cause) = *cause {
-            add(
+            metrics.vendor_failures.add_cached(
                 counts.failures.entry(cause).or_default(),
-                &metrics.vendor_failures,
                 || FailureLabels::new(resource, cause),
                 1,
             );
         }
     }
 
-    /// Remembers a permit from the report of its call until its release. Returns whether an earlier report has counted the call.
-    fn track_permit(&mut self, permit: Option<PermitId>, is_release: bool) -> bool {
-        let was_reported = match permit {
-            None => false,
-            Some(permit) if is_release => self.reported.remove(&permit),
-            Some(permit) => {
-                let is_first_report = self.reported.insert(permit);
-                !is_first_report
-            }
-        };
+    /// Remembers that the permit's call is counted. Returns whether it had been reported before.
+    fn remember_report(&mut self, permit: PermitId) -> bool {
+        let is_first_report = self.reported.insert(permit);
         if self.reported.len() > REPORTED_MAX {
             self.reported.pop_first();
         }
-        was_reported
+        !is_first_report
     }
 
     /// Counts the dead letters (tasks that failed permanently) and batch records that a client reports.
@@ -244,15 +254,19 @@ impl Counts {
     /// Counts a call with an unknown operation. Returns whether a warning should be logged.
     pub fn count_unknown_operation(&mut self, resource: &ResourceName, now: Nanos) -> bool {
         let (metrics, counts) = self.counts_of(resource);
-        add(&mut counts.unknown_operations, &metrics.unknown_operations, || ResourceLabels::new(resource), 1);
-        claim_warning(&mut counts.unknown_logged_at, now)
+        metrics.unknown_operations.add_cached(
+            &mut counts.unknown_operations,
+            || ResourceLabels::new(resource),
+            1,
+        );
+        counts.unknown_operation_warning.claim(now)
     }
 
     /// Returns whether to warn that calls state no amount for a limit's dimension, such as LLM tokens, and so escape that limit.
     /// If it returns true, it also records the warning, which suppresses further warnings for `WARNING_INTERVAL`.
-    pub fn may_warn_of_uncounted_calls(&mut self, resource: &ResourceName, now: Nanos) -> bool {
+    pub fn claim_uncounted_calls_warning(&mut self, resource: &ResourceName, now: Nanos) -> bool {
         let (_, counts) = self.counts_of(resource);
-        claim_warning(&mut counts.uncounted_logged_at, now)
+        counts.uncounted_calls_warning.claim(now)
     }
 
     /// Returns the metrics and the cached series of a resource, creating its cache entry if needed.
@@ -301,13 +315,6 @@ impl Counts {
     /// Records the duration of a wait that has ended.
     pub fn observe_wait(&self, outcome: &'static str, waited: Nanos) {
         self.metrics.wait_seconds.get_or_create(&WaitLabels { outcome }).observe(seconds(waited));
-    }
-}
-
-/// Adds `amount` to the cached series. If the cache is empty or stale, looks the series up by its labels and caches it.
-fn add<L: Labels>(cached: &mut CachedCount, series: &Series<L>, labels: impl FnOnce() -> L, amount: u64) {
-    if !cached.add(amount) {
-        *cached = series.add(labels(), amount);
     }
 }
 

@@ -7,36 +7,24 @@
 //! permits at a reduced rate. A template, such as `crm/*`, is a definition from which resources (instances) are created on
 //! demand.
 
+mod encoding;
 mod fullest;
+mod queues;
 mod templates;
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeGaugeValue},
-    metrics::MetricType,
-    registry::Unit,
-};
-use tollgate_limiter::{Label, Nanos, PaceStatus, Resource, ResourceFigures, ResourceName, ResourcesCopy};
-use tollgate_queue::{PriorityWaiting, WaitingByPriority};
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Unit};
+use tollgate_limiter::{Label, Nanos, PaceStatus, Resource, ResourceFigures, ResourceName};
 use tollgate_replica::{call::ProxyReport, handle::ReplicaHandle, replica::Figures};
 
 use self::{
+    encoding::gauge,
     fullest::{FullestLimits, LimitGauge},
+    queues::{encode_queue, merge_instance_queues},
     templates::Templates,
 };
-use crate::{
-    labels::{OTHERS, reason_label},
-    seconds,
-    series::SERIES_MAX,
-};
-
-/// Values of the `priority` label, in the order of [`WaitingByPriority`].
-const PRIORITIES: [&str; 3] = ["low", "medium", "high"];
-
-/// The maximum number of resources that have their own queue gauges. Each resource needs one series per priority.
-const QUEUES_MAX: usize = SERIES_MAX / PRIORITIES.len();
+use crate::{labels::reason_label, seconds, series::SERIES_MAX};
 
 /// A Prometheus collector that computes gauges from the replica's state on each scrape.
 pub struct Gauges(ReplicaHandle);
@@ -231,76 +219,6 @@ fn encode_waits(
     let waits = waits.iter().take(SERIES_MAX);
     let waits = waits.map(|(resource, wait)| ([("resource", resource.as_str())], seconds(*wait)));
     gauge(encoder, name, help, Some(&Unit::Seconds), waits)
-}
-
-fn encode_queue(
-    encoder: &mut DescriptorEncoder,
-    mut waiting: Vec<(ResourceName, WaitingByPriority)>,
-) -> fmt::Result {
-    // The longest queues get their own series, and all other queues are summed.
-    waiting.sort_by_cached_key(|(_, queue)| std::cmp::Reverse(total_requests(queue)));
-    let (longest, rest) = waiting.split_at(waiting.len().min(QUEUES_MAX));
-    let mut queues: Vec<_> = longest.iter().map(|(name, queue)| (name.as_str(), *queue)).collect();
-    if let Some(others) = rest.iter().map(|(_, queue)| *queue).reduce(merge_queues) {
-        queues.push((OTHERS, others));
-    }
-
-    let mut totals = Vec::new();
-    let mut depths = Vec::new();
-    let mut oldest = Vec::new();
-    for (resource, queue) in queues {
-        totals.push(([("resource", resource)], total_requests(&queue)));
-        for (priority, waiting) in PRIORITIES.into_iter().zip(queue) {
-            let labels = [("resource", resource), ("priority", priority)];
-            depths.push((labels, waiting.requests));
-            oldest.push((labels, seconds(waiting.oldest)));
-        }
-    }
-
-    gauge(encoder, "waiting", "Requests that are waiting for a permit", None, totals)?;
-    gauge(encoder, "queue_depth", "Requests that are waiting for a permit, by priority", None, depths)?;
-    let help = "Time that the oldest request in the queue has waited, by priority";
-    gauge(encoder, "queue_oldest_wait", help, Some(&Unit::Seconds), oldest)
-}
-
-fn total_requests(queue: &WaitingByPriority) -> u64 {
-    queue.iter().map(|waiting| waiting.requests).sum()
-}
-
-/// Sums the queues of each template's instances.
-fn merge_instance_queues(
-    waiting: Vec<(ResourceName, WaitingByPriority)>,
-    resources: &ResourcesCopy,
-) -> Vec<(ResourceName, WaitingByPriority)> {
-    let mut sums = BTreeMap::new();
-    for (name, queue) in waiting {
-        let name = resources.series_name(&name).clone();
-        sums.entry(name).and_modify(|known| *known = merge_queues(*known, queue)).or_insert(queue);
-    }
-    sums.into_iter().collect()
-}
-
-fn merge_queues(a: WaitingByPriority, b: WaitingByPriority) -> WaitingByPriority {
-    std::array::from_fn(|priority| PriorityWaiting {
-        requests: a[priority].requests + b[priority].requests,
-        oldest: a[priority].oldest.max(b[priority].oldest),
-    })
-}
-
-/// Encodes a gauge with all its series. Omits a gauge that has no series.
-fn gauge<'a, const N: usize, V: EncodeGaugeValue>(
-    encoder: &mut DescriptorEncoder,
-    name: &str,
-    help: &str,
-    unit: Option<&Unit>,
-    series: impl IntoIterator<Item = ([(&'static str, &'a str); N], V)>,
-) -> fmt::Result {
-    let mut series = series.into_iter().peekable();
-    if series.peek().is_none() {
-        return Ok(());
-    }
-    let mut encoder = encoder.encode_descriptor(name, &format!("{help}."), unit, MetricType::Gauge)?;
-    series.try_for_each(|(labels, value)| encoder.encode_family(&labels)?.encode_gauge(&value))
 }
 
 /// The fraction of the full rate at which permits are granted.

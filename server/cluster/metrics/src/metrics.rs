@@ -100,10 +100,21 @@ pub struct Metrics {
 impl Metrics {
     /// Creates the metrics and registers them. The registry supplies the prefix of their names.
     pub fn new(registry: &mut Registry) -> Metrics {
+        let metrics = Metrics::unregistered();
+        // The registry gets clones, which share their values with the originals.
+        metrics.clone().register_decisions(registry);
+        metrics.clone().register_outcomes(registry);
+        metrics.clone().register_holds_and_circuits(registry);
+        metrics.clone().register_raft(registry);
+        metrics.clone().register_state_size(registry);
+        metrics
+    }
+
+    fn unregistered() -> Metrics {
         // Cover latencies from 0.1 ms to 13 s, and waits from 1 ms to 70 minutes.
         let latency_histogram = || Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
         let wait_histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 23));
-        let metrics = Metrics {
+        Metrics {
             grants: Series::default(),
             consumer_grants: Series::default(),
             waited: Series::of_durations(),
@@ -141,175 +152,182 @@ impl Metrics {
             result_bytes: Gauge::default(),
             counter_bytes: Gauge::default(),
             disk_is_low: Gauge::default(),
-        };
+        }
+    }
 
-        // Clones share their values, so the registry sees every update.
-        let handles = metrics.clone();
+    fn register_decisions(self, registry: &mut Registry) {
         registry.register(
             "grants",
             "Permits granted, not counting permits returned again to a retry",
-            handles.grants,
+            self.grants,
         );
-        registry.register("consumer_grants", "Permits granted, by consumer", handles.consumer_grants);
+        registry.register("consumer_grants", "Permits granted, by consumer", self.consumer_grants);
         registry.register_with_unit(
             "waited",
             "Total time that granted requests spent waiting for their permits",
             Unit::Seconds,
-            handles.waited,
+            self.waited,
         );
         registry.register(
             "replays",
             "Retries that received the permit already granted to an earlier attempt",
-            handles.replays,
+            self.replays,
         );
         registry.register(
             "results_shared",
             "Requests that received the result of another request's call instead of a permit",
-            handles.results_shared,
+            self.results_shared,
         );
         registry.register(
             "denials",
             "Requests denied, by reason and by the limit that caused the denial",
-            handles.denials,
+            self.denials,
         );
         registry.register_with_unit(
             "wait",
             "Wait time of requests that were not decided immediately, by outcome",
             Unit::Seconds,
-            handles.wait_seconds,
+            self.wait_seconds,
         );
         registry.register(
             "queue_full",
             "Requests refused because the waiting queue was full",
-            handles.queue_full,
+            self.queue_full,
         );
         registry.register(
             "unknown_operations",
             "Calls that named an operation that is unknown to the resource or looks misspelt",
-            handles.unknown_operations,
+            self.unknown_operations,
         );
+    }
+
+    fn register_outcomes(self, registry: &mut Registry) {
         registry.register(
             "grants_undelivered",
             "Permits given back because the client disconnected before it received them",
-            handles.grants_undelivered,
+            self.grants_undelivered,
         );
         registry.register(
             "silent_permits",
             "Permits of calls that count as unanswered because their worker stopped sending heartbeats",
-            handles.silent_permits,
+            self.silent_permits,
         );
         registry.register(
             "releases",
             "Permits released by clients, by outcome of the vendor call",
-            handles.releases,
+            self.releases,
         );
         registry.register(
             "vendor_calls",
             "Vendor calls that clients reported, by outcome",
-            handles.vendor_calls,
+            self.vendor_calls,
         );
         registry.register(
             "vendor_failures",
             "Vendor calls that failed because of the vendor, the network or the credential, by cause: an HTTP status, timeout or no_status",
-            handles.vendor_failures,
+            self.vendor_failures,
         );
         registry.register(
             "dead_letters",
             "Tasks that failed permanently, as reported to this node by clients",
-            handles.dead_letters,
+            self.dead_letters,
         );
         registry.register(
             "batch_records",
             "Records sent to vendors in batches, as reported to this node by clients, by outcome",
-            handles.batch_records,
+            self.batch_records,
         );
+    }
+
+    fn register_holds_and_circuits(self, registry: &mut Registry) {
         registry.register_with_unit(
             "held",
             "Total time that released permits were held, from grant to release",
             Unit::Seconds,
-            handles.held,
+            self.held,
         );
         registry.register_with_unit(
             "hold",
             "Time from the grant of a permit to its release",
             Unit::Seconds,
-            handles.hold_seconds,
+            self.hold_seconds,
         );
-        registry.register("leases_expired", "Permit leases that expired", handles.leases_expired);
+        registry.register("leases_expired", "Permit leases that expired", self.leases_expired);
         registry.register(
             "circuits_opened",
             "Times that a circuit breaker opened, including after a failed probe",
-            handles.circuits_opened,
+            self.circuits_opened,
         );
+    }
+
+    fn register_raft(self, registry: &mut Registry) {
         registry.register_with_unit(
             "commit",
             "Time from proposing a Raft log entry to applying it, on the leader",
             Unit::Seconds,
-            handles.commit_seconds,
+            self.commit_seconds,
         );
         registry.register_with_unit(
             "fsync",
             "Duration of one write and fsync of the Raft log",
             Unit::Seconds,
-            handles.fsync_seconds,
+            self.fsync_seconds,
         );
         registry.register(
             "commands_per_entry",
             "Number of commands in each Raft log entry",
-            handles.commands_per_entry,
+            self.commands_per_entry,
         );
-        registry.register("term", "Current Raft term", handles.term);
-        registry.register("is_leader", "1 if this node is the leader, otherwise 0", handles.is_leader);
-        registry.register(
-            "leader_id",
-            "Node id of the leader, or 0 if no leader is known",
-            handles.leader_id,
-        );
+        registry.register("term", "Current Raft term", self.term);
+        registry.register("is_leader", "1 if this node is the leader, otherwise 0", self.is_leader);
+        registry.register("leader_id", "Node id of the leader, or 0 if no leader is known", self.leader_id);
         registry.register(
             "commit_index",
             "Index of the last Raft log entry that is known to be committed",
-            handles.commit_index,
+            self.commit_index,
         );
         registry.register(
             "applied_index",
             "Index of the last Raft log entry that this node applied",
-            handles.applied_index,
+            self.applied_index,
         );
-        registry.register_with_unit("log", "Size of the Raft log on disk", Unit::Bytes, handles.log_bytes);
+        registry.register_with_unit("log", "Size of the Raft log on disk", Unit::Bytes, self.log_bytes);
         registry.register(
             "snapshot_index",
             "Index of the last Raft log entry that the latest snapshot covers",
-            handles.snapshot_index,
+            self.snapshot_index,
         );
+    }
+
+    fn register_state_size(self, registry: &mut Registry) {
         registry.register(
             "resources",
             "Number of resources, including templates and their instances",
-            handles.resources,
+            self.resources,
         );
         registry.register(
             "permits_live",
             "Permits that hold slots or can still be settled",
-            handles.permits_live,
+            self.permits_live,
         );
-        registry.register("permits_leased", "Live permits that have a lease", handles.permits_leased);
-        registry.register("results", "Call results stored for requests with a coalesce key", handles.results);
+        registry.register("permits_leased", "Live permits that have a lease", self.permits_leased);
+        registry.register("results", "Call results stored for requests with a coalesce key", self.results);
         registry.register_with_unit(
             "result",
             "Approximate memory used by the call results stored for requests with a coalesce key",
             Unit::Bytes,
-            handles.result_bytes,
+            self.result_bytes,
         );
         registry.register_with_unit(
             "counter",
             "Maximum memory that the counters of all limits can grow to",
             Unit::Bytes,
-            handles.counter_bytes,
+            self.counter_bytes,
         );
         registry.register(
             "disk_is_low",
             "1 while the free disk space of this node is below storage.disk_reserve",
-            handles.disk_is_low,
+            self.disk_is_low,
         );
-        metrics
     }
 }

@@ -37,7 +37,7 @@ impl Observer for Recorder {
     fn on_reply(&mut self, result: &Result<Reply, ReplicaError>, about: &CallSubject, limiter: &Limiter) {
         match result {
             Ok(Reply::Command { result: answer, waited }) => {
-                self.counts.count(answer, *waited, about, limiter)
+                self.counts.count_decision(answer, *waited, about, limiter)
             }
             Err(ReplicaError::QueueFull { .. }) => {
                 // Count the rejection under the request's main resource (0), and not under a fallback resource.
@@ -71,7 +71,7 @@ impl Observer for Recorder {
             Observation::ResourceGone(resource) => counts.forget(&resource),
             Observation::Uncounted(uncounted) => {
                 let series_name = limiter.series_name(&uncounted.resource);
-                if counts.may_warn_of_uncounted_calls(series_name, clock::monotonic()) {
+                if counts.claim_uncounted_calls_warning(series_name, clock::monotonic()) {
                     let UncountedLimit { resource, limit, dimension } = *uncounted;
                     warn!(%resource, %limit, %dimension, "calls name no amount of a limit's dimension, so the limit counts nothing for them; see `tollgate resource why`");
                 }

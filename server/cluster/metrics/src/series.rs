@@ -77,8 +77,8 @@ struct SeriesValue {
 pub struct CachedCount(Option<Arc<SeriesValue>>);
 
 impl CachedCount {
-    /// Adds to the series, and returns whether it still exists.
-    pub fn add(&self, amount: u64) -> bool {
+    /// Adds to the series. Returns false, and adds nothing, if the handle is empty or its series was removed.
+    pub fn try_add(&self, amount: u64) -> bool {
         match &self.0 {
             Some(count) if !count.is_removed.load(Relaxed) => {
                 count.total.fetch_add(amount, Relaxed);
@@ -116,8 +116,15 @@ impl<L: Labels> Series<L> {
                 return CachedCount::default();
             }
         };
-        cached.add(amount);
+        cached.try_add(amount);
         cached
+    }
+
+    /// Adds through `cached`, without a lock. If that handle is empty or stale, looks the series up and renews the handle.
+    pub fn add_cached(&self, cached: &mut CachedCount, labels: impl FnOnce() -> L, amount: u64) {
+        if !cached.try_add(amount) {
+            *cached = self.add(labels(), amount);
+        }
     }
 
     /// Removes the series with these labels, which makes room for another one.

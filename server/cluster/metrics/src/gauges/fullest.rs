@@ -5,7 +5,7 @@ use std::{cmp::Reverse, fmt};
 use prometheus_client::{encoding::DescriptorEncoder, registry::Unit};
 use tollgate_limiter::{CounterFigures, LimitName, Nanos, ResourceName};
 
-use super::gauge;
+use super::encoding::gauge;
 use crate::{labels::OTHERS, seconds, series::SERIES_MAX};
 
 /// The current usage of a limit, or of one key of a limit.

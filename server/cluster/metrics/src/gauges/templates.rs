@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, fmt};
 use prometheus_client::encoding::DescriptorEncoder;
 use tollgate_limiter::{CounterFigures, Label, PaceStatus, Resource, ResourceFigures, ResourceName};
 
-use super::{fullest::share_in_use, gauge, pace_ratio};
+use super::{encoding::gauge, fullest::share_in_use, pace_ratio};
 use crate::{labels::reason_label, series::SERIES_MAX};
 
 /// The merged figures of all templates.

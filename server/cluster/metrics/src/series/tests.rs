@@ -59,7 +59,7 @@ fn idle_series_are_evicted_when_the_table_overflows() {
     // Leave the first 100 series idle for an interval. They stay, because the table is full but has not overflowed.
     evict_after_intervals(1);
     for count in cached.iter().skip(100) {
-        assert!(count.add(100));
+        assert!(count.try_add(100));
     }
     evict_after_intervals(2);
     assert!(cached.iter().all(CachedCount::exists), "a series was evicted without an overflow");
@@ -67,11 +67,11 @@ fn idle_series_are_evicted_when_the_table_overflows() {
     // Overflow the table. The next check evicts the 100 idle series, which makes room for the new label.
     assert!(!series.add(labels(SERIES_MAX), 1).exists());
     for count in cached.iter().skip(100) {
-        assert!(count.add(100));
+        assert!(count.try_add(100));
     }
     evict_after_intervals(3);
-    // `add` returns false for a series that was evicted.
-    let evicted = cached.iter().take_while(|count| !count.add(1)).count();
+    // `try_add` returns false for a series that was evicted.
+    let evicted = cached.iter().take_while(|count| !count.try_add(1)).count();
     assert_eq!(evicted, 100);
     assert!(cached[evicted..].iter().all(CachedCount::exists));
     assert!(series.add(labels(SERIES_MAX), 1).exists());
