@@ -24,6 +24,7 @@ mod progress;
 mod report;
 mod requests;
 mod resources;
+mod results;
 mod run;
 mod side;
 mod slice;

@@ -1,9 +1,9 @@
 //! Runs a benchmark: creates its resources, loads each side, and builds the report.
 //!
 //! A *side* is a server under test: some nodes of the cluster, or the *floor*, a baseline gRPC server that only replays
-//! recorded responses. The sides take turns under load, and each turn is a *slice*. The *generator* is this process.
+//! recorded responses. The sides take turns under load, and each turn is a *slice*.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use tokio::{
     process::Command,
@@ -16,18 +16,17 @@ use tollgate_proto::v1::{
 
 use crate::{
     calls::{Connection, describe_status, granted, granted_in_batch},
-    cpu::Process,
     credentials::Credentials,
     error::Error,
     floor::{FloorProcess, RecordedResponses},
     plan::{Plan, SLICE, Stream, StreamOperation, UnaryOperation, Workload},
     progress::Progress,
-    report::{Cpu, Ratio, Report, SideReport},
+    report::Report,
     requests::Requests,
     resources::Resources,
+    results::{SideResults, build_report},
     side::Side,
     slice::run_slice,
-    tally::Tally,
 };
 
 /// Requests in one batch, at most.
@@ -96,7 +95,7 @@ async fn measure(
     let after = client.cluster().get().await?;
     // A node that lost leadership and won it back has a different term.
     let leader_changed = (after.leader_id, after.term) != (cluster.leader_id, cluster.term);
-    Ok(report(plan, results, leader_changed))
+    Ok(build_report(plan, results, leader_changed))
 }
 
 /// Spends the only permit of each resource.
@@ -139,15 +138,6 @@ fn call_failed(status: tonic::Status) -> Error {
     Error::Unexpected(describe_status(&status))
 }
 
-/// The results of one side, slice by slice.
-struct SideResults<'a> {
-    side: &'a Side,
-    rates: Vec<f64>,
-    tally: Tally,
-    /// The CPU time of each of the side's processes, and then of the generator. `None` if a reading has failed.
-    cpu: Vec<Option<Duration>>,
-}
-
 /// Warms all sides up, then loads them in turn. A side that is alone is loaded in one go.
 async fn load_sides<'a>(
     plan: &Plan,
@@ -168,76 +158,11 @@ async fn load_sides<'a>(
     for _ in 0..rounds {
         for results in &mut all_results {
             progress.set_message(results.side.name);
-            let before = results.cpu_now();
+            results.begin_slice();
             let tally =
                 progress.advance_during(length, run_slice(plan, requests, results.side, length)).await?;
-            results.record_slice(tally, length, &before);
+            results.end_slice(tally, length);
         }
     }
     Ok(all_results)
-}
-
-impl<'a> SideResults<'a> {
-    fn new(side: &'a Side) -> SideResults<'a> {
-        let cpu = vec![Some(Duration::ZERO); side.processes.len() + 1];
-        SideResults { side, rates: Vec::new(), tally: Tally::default(), cpu }
-    }
-
-    fn cpu_now(&self) -> Vec<Option<Duration>> {
-        let generator = Process(std::process::id());
-        let processes = self.side.processes.iter().map(|(_, process)| *process);
-        processes.chain([generator]).map(Process::cpu).collect()
-    }
-
-    fn record_slice(&mut self, tally: Tally, length: Duration, cpu_before: &[Option<Duration>]) {
-        let cpu_now = self.cpu_now();
-        for (process, sum) in self.cpu.iter_mut().enumerate() {
-            *sum = match (*sum, cpu_now[process], cpu_before[process]) {
-                (Some(sum), Some(now), Some(before)) => Some(sum + now.saturating_sub(before)),
-                _ => None,
-            };
-        }
-        // Only the operations that finished within the slice count towards its rate.
-        self.rates.push(tally.in_time as f64 / length.as_secs_f64());
-        self.tally.merge(tally);
-    }
-
-    /// The CPU time that each process used per operation.
-    fn cpu_per_operation(&self) -> Vec<Cpu> {
-        let names = self.side.processes.iter().map(|(name, _)| name.as_str()).chain(["generator"]);
-        let operations = self.tally.operations.max(1) as f64;
-        let mut per_process = Vec::new();
-        for (process, used) in names.zip(&self.cpu) {
-            let Some(used) = used else { continue };
-            let micros_per_operation = used.as_secs_f64() * 1e6 / operations;
-            per_process.push(Cpu { process: process.to_owned(), micros_per_operation });
-        }
-        per_process
-    }
-}
-
-/// Compares each target with the floor and with the first target. `all_results` has the targets, and then any floor.
-fn report(plan: Plan, all_results: Vec<SideResults>, leader_changed: bool) -> Report {
-    let target_count = plan.targets.len();
-    let floor = all_results.get(target_count).map(|floor| floor.rates.clone());
-    let first_rates = all_results[0].rates.clone();
-    let mut sides = Vec::new();
-    for (number, results) in all_results.into_iter().enumerate() {
-        let is_target = number < target_count;
-        let ratio_to_floor = match &floor {
-            Some(floor) if is_target => Ratio::between(&results.rates, floor),
-            _ => None,
-        };
-        let ratio_to_first =
-            if is_target && number > 0 { Ratio::between(&results.rates, &first_rates) } else { None };
-        sides.push(SideReport {
-            name: results.side.name,
-            cpu: results.cpu_per_operation(),
-            ratio_to_floor,
-            ratio_to_first,
-            rates: results.rates,
-            tally: results.tally,
-        });
-    }
-    Report { plan, sides, leader_changed }
 }

@@ -49,8 +49,16 @@ pub struct Worker {
     pub backoff: Backoff,
     pub worker_counts: SharedWorkerCounts,
     pub random: fastrand::Rng,
-    /// The pause between interactive tasks. `None` for a bulk worker, which never pauses.
-    pub pause: Option<Duration>,
+    pub role: Role,
+}
+
+/// The kind of work that a worker does.
+#[derive(Clone, Copy)]
+pub enum Role {
+    /// Pauses between tasks, like a user, and asks for permits with high priority.
+    Interactive { pause: Duration },
+    /// Never pauses, and asks for permits with low priority.
+    Bulk,
 }
 
 /// An error that stops the worker.
@@ -64,7 +72,7 @@ impl Worker {
         let mut result = self.run_task().await;
         sleep_until(ramp_end).await;
         while result.is_ok() {
-            if let Some(pause) = self.pause {
+            if let Role::Interactive { pause } = self.role {
                 // Add jitter, so that the workers do not call in step.
                 sleep(pause.mul_f64(0.5 + self.random.f64())).await;
             }
@@ -157,7 +165,7 @@ impl Worker {
     }
 
     fn is_interactive(&self) -> bool {
-        self.pause.is_some()
+        matches!(self.role, Role::Interactive { .. })
     }
 
     fn new_task_caller(&self) -> TaskCaller {
@@ -199,14 +207,13 @@ struct TaskCaller {
 }
 
 impl TaskCaller {
-    /// Makes one attempt, and updates the tally. Returns any unsuccessful reply as `Err`. `within` is the time for which the
-    /// permit is still valid, if there is a permit.
-    async fn call(&self, task: &Task, within: Option<Duration>) -> Result<Reply, Reply> {
+    /// Makes one attempt, and counts its result. Returns any unsuccessful reply as `Err`.
+    async fn call(&self, task: &Task, permit_valid_for: Option<Duration>) -> Result<Reply, Reply> {
         let earlier_calls = self.calls.fetch_add(1, Relaxed);
         if earlier_calls > 0 {
             self.worker_counts.update(|worker_counts| worker_counts.retries += 1);
         }
-        let reply = self.vendor.call(task, self.label, within).await;
+        let reply = self.vendor.call(task, self.label, permit_valid_for).await;
         match reply.outcome {
             Outcome::Ok => return Ok(reply),
             Outcome::Throttled => self.worker_counts.update(|worker_counts| worker_counts.throttled += 1),
@@ -220,12 +227,12 @@ impl TaskCaller {
 
     /// Makes the call, unless the permit is about to expire.
     async fn call_with_permit(&self, permit: &Permit, task: &Task) -> Result<Reply, Reply> {
-        let within = permit.dispatch_within();
-        if within.is_some_and(|left| left < TRANSIT_TIME) {
+        let permit_valid_for = permit.dispatch_within();
+        if permit_valid_for.is_some_and(|left| left < TRANSIT_TIME) {
             self.worker_counts.update(|worker_counts| worker_counts.given_back += 1);
             return Err(Reply::NOT_SENT);
         }
-        self.call(task, within).await
+        self.call(task, permit_valid_for).await
     }
 
     fn done_outcome(&self) -> TaskOutcome {

@@ -10,7 +10,7 @@ use crate::{
     backoff::Backoff,
     scenario::Scenario,
     vendor_client::VendorClient,
-    worker::{Strategy, Worker},
+    worker::{Role, Strategy, Worker},
     worker_counts::{SharedWorkerCounts, WorkerCounts},
 };
 
@@ -52,6 +52,14 @@ impl WorkerGroupConfig {
         Backoff { base: second, cap: second * 60, tries: 6 }
     }
 
+    fn role(&self, worker_number: u32) -> Role {
+        if worker_number.is_multiple_of(INTERACTIVE_EVERY) {
+            Role::Interactive { pause: self.pause() }
+        } else {
+            Role::Bulk
+        }
+    }
+
     /// The pause between two tasks of an interactive worker.
     fn pause(&self) -> Duration {
         let interactive_workers = f64::from(self.fleet_size.div_ceil(INTERACTIVE_EVERY));
@@ -77,7 +85,7 @@ impl WorkerGroup {
                 backoff: config.backoff(),
                 worker_counts: worker_counts.clone(),
                 random: fastrand::Rng::with_seed(number.into()),
-                pause: number.is_multiple_of(INTERACTIVE_EVERY).then(|| config.pause()),
+                role: config.role(number),
             };
             let start = began + config.ramp() * number / config.fleet_size;
             let ramp_end = began + config.ramp();

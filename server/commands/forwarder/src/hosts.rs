@@ -1,4 +1,7 @@
 //! The vendors' hosts, and the upstream that a call to each of them goes to.
+//!
+//! For example, an upstream has the origin `https://{tenant}.shop.example` and the path `/shop/{tenant}` at the Tollgate proxy.
+//! A call to `https://acme.shop.example/orders` then goes to `/shop/acme/orders`.
 
 use http::uri::Scheme;
 use tollgate_proxy_api::upstreams::Addresses;
@@ -69,6 +72,14 @@ pub(super) struct Route<'a> {
     pub rest: String,
 }
 
+/// An upstream with an origin that matches a call's host and port.
+struct HostMatch<'a> {
+    upstream: &'a Upstream,
+    origin: &'a OriginPattern,
+    /// The part of the host that fills the origin's `{tenant}` placeholder.
+    tenant: &'a str,
+}
+
 /// How loosely an upstream matches a call. The fields are compared in order, and the lowest rank wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -107,24 +118,24 @@ impl Hosts {
         self.0.iter().flat_map(|upstream| upstream.origins.iter().map(move |origin| (upstream, origin)))
     }
 
-    /// The upstreams at a host and port, with the tenant that the host names.
-    fn upstreams_at<'a>(
-        &'a self,
-        target: &'a Origin,
-    ) -> impl Iterator<Item = (&'a Upstream, &'a OriginPattern, &'a str)> {
+    /// The upstreams at a host and port.
+    fn upstreams_at<'a>(&'a self, target: &'a Origin) -> impl Iterator<Item = HostMatch<'a>> {
         let with_port = self.origins().filter(|(_, origin)| origin.base().port() == target.port());
-        with_port.filter_map(|(upstream, origin)| Some((upstream, origin, origin.tenant_in(target.host())?)))
+        with_port.filter_map(|(upstream, origin)| {
+            let tenant = origin.tenant_in(target.host())?;
+            Some(HostMatch { upstream, origin, tenant })
+        })
     }
 
     /// The protocol that a vendor speaks at this host and port. `None` if the host is not a vendor's.
     pub fn scheme_of<'a>(&'a self, target: &'a Origin) -> Option<&'a Scheme> {
-        self.upstreams_at(target).next().map(|(_, origin, _)| origin.base().scheme())
+        self.upstreams_at(target).next().map(|found| found.origin.base().scheme())
     }
 
     /// Finds the most specific upstream for a call.
     pub(super) fn route<'a>(&'a self, target: &'a Origin, path: &str) -> Option<Route<'a>> {
         let mut matches = Vec::new();
-        for (upstream, origin, tenant) in self.upstreams_at(target) {
+        for HostMatch { upstream, origin, tenant } in self.upstreams_at(target) {
             let Some(rest) = path.strip_prefix(upstream.vendor_path()) else { continue };
             let matches_whole_segments = rest.is_empty() || rest.starts_with(['/', '?']);
             if matches_whole_segments {

@@ -200,7 +200,7 @@ impl Forwarder {
             return Ok(self.access_control.refusal(&self.report));
         }
         let Some(target) = target_of(&request) else {
-            return Ok(invalid(
+            return Ok(bad_request(
                 "this port is the HTTPS_PROXY of `tollgate run`: send CONNECT, or a request with a whole URL",
             ));
         };
@@ -212,7 +212,7 @@ impl Forwarder {
             // An empty 200 response opens the tunnel.
             return Ok(Response::default());
         }
-        Ok(self.call(&target, request).await)
+        Ok(self.call_vendor(&target, request).await)
     }
 
     /// Forwards a request to a host that is not a vendor's, without rate limiting.
@@ -220,7 +220,7 @@ impl Forwarder {
         self.report.record_pass_through(target, self.hosts.resembles_vendor(target));
         let result = self.other_hosts.pass(target, request).await;
         if let Err(error) = &result {
-            self.report.host_failed(target, &root_cause(&**error));
+            self.report.warn_of_failed_host(target, &root_cause(&**error));
         }
         result.map_err(io::Error::other)
     }
@@ -265,6 +265,6 @@ where
     }
 }
 
-fn invalid(message: &str) -> Response<Body> {
+fn bad_request(message: &str) -> Response<Body> {
     Refusal::response(StatusCode::BAD_REQUEST, "INVALID_REQUEST", message)
 }

@@ -30,11 +30,11 @@ pub struct Report(Mutex<State>);
 struct State {
     by_resource: BTreeMap<String, ResourceTraffic>,
     /// The hosts that the program asked for and that are no vendor's.
-    other_hosts: BTreeSet<String>,
+    other_hosts: HostSample,
     /// The other hosts that did not respond.
     failed_hosts: BTreeSet<String>,
     /// The vendors' hosts to which a connection has ended without a call.
-    hosts_closed_without_call: BTreeSet<String>,
+    hosts_closed_without_call: HostSample,
     warnings: BTreeSet<String>,
     is_shutting_down: bool,
 }
@@ -43,7 +43,7 @@ struct State {
 struct ResourceTraffic {
     /// The vendor's hosts, such as `api.crm.example` or `*.shop.example`.
     expected_hosts: Vec<String>,
-    called_hosts: BTreeSet<String>,
+    called_hosts: HostSample,
     calls: Calls,
 }
 
@@ -73,11 +73,11 @@ impl Report {
         self.0.lock().warn_once(warning);
     }
 
-    pub fn begin<'r>(&'r self, resource: &'r str, target: &Origin, method: &Method) -> OpenCall<'r> {
+    pub fn begin_call<'r>(&'r self, resource: &'r str, target: &Origin, method: &Method) -> OpenCall<'r> {
         let mut state = self.0.lock();
         let entry = state.resource_mut(resource);
         entry.calls.begun += 1;
-        add_host_if_room(&mut entry.called_hosts, target);
+        entry.called_hosts.add(target);
         OpenCall {
             report: self,
             resource,
@@ -89,7 +89,7 @@ impl Report {
 
     /// Notes a connection to a host that is no vendor's.
     pub fn record_pass_through(&self, target: &Origin, resembles_vendor: bool) {
-        add_host_if_room(&mut self.0.lock().other_hosts, target);
+        self.0.lock().other_hosts.add(target);
         if resembles_vendor {
             let host = host_name(target);
             self.warn_once(format!(
@@ -99,28 +99,28 @@ impl Report {
     }
 
     /// Prints why another host has failed, because the program sees only a reset. Only the first few hosts are named.
-    pub fn host_failed(&self, target: &Origin, cause: &str) {
+    pub fn warn_of_failed_host(&self, target: &Origin, cause: &str) {
         let mut state = self.0.lock();
         if state.failed_hosts.len() < HOSTS_MAX && state.failed_hosts.insert(host_name(target)) {
             print(&format!("no response from {}: {cause}", host_name(target)));
         }
     }
 
-    pub fn rejected_certificate(&self, target: &Origin) {
-        add_host_if_room(&mut self.0.lock().hosts_closed_without_call, target);
+    pub fn warn_of_rejected_certificate(&self, target: &Origin) {
+        self.0.lock().hosts_closed_without_call.add(target);
         let host = host_name(target);
         self.warn_once(format!("the program rejected the certificate for {host}; {CERTIFICATE_ADVICE}"));
     }
 
     /// Warns that the program may have rejected the certificate, which Node.js does by just closing the connection. Stays
     /// silent if the host has already had a call, because programs also close spare connections.
-    pub fn closed_without_call(&self, target: &Origin) {
+    pub fn warn_of_unused_connection(&self, target: &Origin) {
         let mut state = self.0.lock();
         let host = host_name(target);
-        if state.by_resource.values().any(|resource| resource.may_have_called(&host)) {
+        if state.by_resource.values().any(|resource| resource.called_hosts.may_contain(&host)) {
             return;
         }
-        add_host_if_room(&mut state.hosts_closed_without_call, target);
+        state.hosts_closed_without_call.add(target);
         state.warn_once(format!("the program closed its connection to {host} before a call, so it may have rejected the certificate; {CERTIFICATE_ADVICE}"));
     }
 
@@ -132,7 +132,7 @@ impl Report {
     pub fn print_summary(&self) {
         for resource in self.0.lock().by_resource.values() {
             if resource.calls.begun > 0 {
-                print(&resource.calls.summary(&list_hosts(&resource.called_hosts)));
+                print(&resource.calls.summary(&resource.called_hosts.describe()));
             }
         }
         self.print_missing_calls();
@@ -163,14 +163,14 @@ impl State {
     }
 
     fn hint_for_missing_calls(&self, resource: &ResourceTraffic) -> String {
-        if self.hosts_closed_without_call.iter().any(|host| resource.expects(host)) {
+        if self.hosts_closed_without_call.names.iter().any(|host| resource.expects(host)) {
             return "it connected, but sent no request".to_owned();
         }
         let hint = format!("if it has called that host, it ignores HTTPS_PROXY: {IGNORED_PROXY_ADVICE}");
-        if self.other_hosts.is_empty() {
+        if self.other_hosts.names.is_empty() {
             return hint;
         }
-        format!("{hint}. It did ask for {}", list_hosts(&self.other_hosts))
+        format!("{hint}. It did ask for {}", self.other_hosts.describe())
     }
 }
 
@@ -225,27 +225,38 @@ impl ResourceTraffic {
             None => expected == host,
         })
     }
-
-    fn may_have_called(&self, host: &str) -> bool {
-        let may_be_incomplete = self.called_hosts.len() > HOSTS_MAX;
-        may_be_incomplete || self.called_hosts.contains(host)
-    }
 }
 
 fn host_name(target: &Origin) -> String {
     target.authority().as_str().trim_end_matches(":443").to_owned()
 }
 
-/// Remembers up to `HOSTS_MAX` + 1 hosts. The extra host signals that there are more than a message can name.
-fn add_host_if_room(hosts: &mut BTreeSet<String>, target: &Origin) {
-    if hosts.len() <= HOSTS_MAX {
-        hosts.insert(host_name(target));
-    }
+/// The first few hosts of a set that may be huge. It keeps one host more than a message names, to know that there are others.
+#[derive(Default)]
+struct HostSample {
+    names: BTreeSet<String>,
 }
 
-fn list_hosts(hosts: &BTreeSet<String>) -> String {
-    let named: Vec<_> = hosts.iter().take(HOSTS_MAX).map(String::as_str).collect();
-    named.join(", ") + if hosts.len() > HOSTS_MAX { " and other hosts" } else { "" }
+impl HostSample {
+    fn add(&mut self, target: &Origin) {
+        if !self.has_overflowed() {
+            self.names.insert(host_name(target));
+        }
+    }
+
+    fn has_overflowed(&self) -> bool {
+        self.names.len() > HOSTS_MAX
+    }
+
+    /// False only if the host was certainly never added.
+    fn may_contain(&self, host: &str) -> bool {
+        self.has_overflowed() || self.names.contains(host)
+    }
+
+    fn describe(&self) -> String {
+        let named: Vec<_> = self.names.iter().take(HOSTS_MAX).map(String::as_str).collect();
+        named.join(", ") + if self.has_overflowed() { " and other hosts" } else { "" }
+    }
 }
 
 /// Prints to standard error. Unlike `eprintln!`, it does not panic if that stream is closed.

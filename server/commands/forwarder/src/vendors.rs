@@ -1,7 +1,7 @@
 //! Passes the calls that the program of `tollgate run` makes to a vendor's host on to the Tollgate proxy.
 //!
-//! The program opens a tunnel with CONNECT. `serve_tunnel` decrypts it, and hands each request to `call`, which sends a request for
-//! `https://api.crm.example/contacts` to a URL such as `http://PROXY/crm/contacts`.
+//! The program opens a tunnel with CONNECT. `serve_tunnel` decrypts it, and hands each request to `call_vendor`, which sends a
+//! request for `https://api.crm.example/contacts` to a URL such as `http://PROXY/crm/contacts`.
 
 use std::{
     error::Error as _,
@@ -29,7 +29,7 @@ use tollgate_net::{headers::remove_hop_by_hop, root_cause};
 use tollgate_proxy::{Body, Refusal};
 use tollgate_vendors::route::Origin;
 
-use super::{Forwarder, invalid, serve_http};
+use super::{Forwarder, bad_request, serve_http};
 
 impl Forwarder {
     /// Serves the calls in a tunnel to a vendor's host.
@@ -48,7 +48,7 @@ impl Forwarder {
             Ok(stream) => {
                 let has_called = self.serve_calls(TokioIo::new(stream), &target).await;
                 if !has_called {
-                    self.report.closed_without_call(&target);
+                    self.report.warn_of_unused_connection(&target);
                 }
             }
             Err(error) => self.report_failed_handshake(&error, &target),
@@ -59,11 +59,11 @@ impl Forwarder {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             // A program that distrusts the certificate sends an alert. An unencrypted alert shows up as a `DecryptError`.
             Some(rustls::Error::AlertReceived(_) | rustls::Error::DecryptError) => {
-                self.report.rejected_certificate(target)
+                self.report.warn_of_rejected_certificate(target)
             }
             Some(other) => self.warn(format!("TLS with the program for {} failed: {other}", target.host())),
             // An I/O error, not a TLS error: the program has closed the connection.
-            None => self.report.closed_without_call(target),
+            None => self.report.warn_of_unused_connection(target),
         }
     }
 
@@ -72,7 +72,7 @@ impl Forwarder {
         let has_called = AtomicBool::new(false);
         serve_http(stream, |request| async {
             has_called.store(true, Relaxed);
-            Ok(self.call(target, request).await)
+            Ok(self.call_vendor(target, request).await)
         })
         .await;
         has_called.load(Relaxed)
@@ -94,35 +94,39 @@ impl Forwarder {
     }
 
     /// Rewrites a request for a vendor to the upstream's URL at the Tollgate proxy, sends it, and counts it for the summary.
-    pub(super) async fn call(&self, target: &Origin, mut request: Request<Incoming>) -> Response<Body> {
+    pub(super) async fn call_vendor(
+        &self,
+        target: &Origin,
+        mut request: Request<Incoming>,
+    ) -> Response<Body> {
         if !is_addressed_to(&request, target) {
             let message = format!("Host: must be {}, which the program has connected to", target.host());
-            return self.fail(StatusCode::MISDIRECTED_REQUEST, "INVALID_REQUEST", &message);
+            return self.warn_and_refuse(StatusCode::MISDIRECTED_REQUEST, "INVALID_REQUEST", &message);
         }
         if is_from_tollgate_proxy(&request) {
             let message = "a Tollgate proxy has the HTTPS_PROXY of `tollgate run`, and would call itself; start it outside of `tollgate run`";
-            return self.fail(StatusCode::LOOP_DETECTED, "MISCONFIGURED", message);
+            return self.warn_and_refuse(StatusCode::LOOP_DETECTED, "MISCONFIGURED", message);
         }
         let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
         let Some(route) = self.hosts.route(target, path) else {
             let message =
                 format!("a call to {} lies outside the path of the upstream's `origin`", target.host());
-            return self.fail(StatusCode::NOT_FOUND, "UNKNOWN_UPSTREAM", &message);
+            return self.warn_and_refuse(StatusCode::NOT_FOUND, "UNKNOWN_UPSTREAM", &message);
         };
         let Ok(uri) = Uri::try_from(format!("{}{}{}", self.proxy.url, route.base_path, route.rest)) else {
-            return invalid("the URL is too long");
+            return bad_request("the URL is too long");
         };
         let Ok(base_path) = HeaderValue::try_from(route.base_path) else {
-            return invalid("the upstream's path has invalid characters");
+            return bad_request("the upstream's path has invalid characters");
         };
         *request.uri_mut() = uri;
         *request.version_mut() = Version::HTTP_11;
         self.rewrite_headers(request.headers_mut(), base_path);
 
-        let call = self.report.begin(route.resource, target, request.method());
+        let call = self.report.begin_call(route.resource, target, request.method());
         let response = match self.proxy.send(with_boxed_body(request)).await {
             Ok(response) => without_connection_headers(response),
-            Err(error) if is_broken_upload(&error) => return invalid("the request's body is incomplete"),
+            Err(error) if is_broken_upload(&error) => return bad_request("the request's body is incomplete"),
             Err(error) => self.proxy_failed(&error),
         };
         call.end(response.status(), response.headers());
@@ -150,16 +154,17 @@ impl Forwarder {
             let message = format!(
                 "the Tollgate proxy at {url} did not respond, so the call may have been performed: {cause}"
             );
-            return self.fail(StatusCode::BAD_GATEWAY, "PROXY_FAILED", &message);
+            return self.warn_and_refuse(StatusCode::BAD_GATEWAY, "PROXY_FAILED", &message);
         }
         let message = format!("cannot reach the Tollgate proxy at {url}: {cause}");
-        let mut response = self.fail(StatusCode::SERVICE_UNAVAILABLE, "PROXY_UNREACHABLE", &message);
+        let mut response =
+            self.warn_and_refuse(StatusCode::SERVICE_UNAVAILABLE, "PROXY_UNREACHABLE", &message);
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         response
     }
 
     /// Builds an error response. Also prints the error, because many programs hide the body of a response.
-    fn fail(&self, status: StatusCode, code: &str, message: &str) -> Response<Body> {
+    fn warn_and_refuse(&self, status: StatusCode, code: &str, message: &str) -> Response<Body> {
         self.report.warn_once(message.to_owned());
         Refusal::response(status, code, message)
     }
