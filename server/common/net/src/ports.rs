@@ -46,7 +46,7 @@ pub struct Audience {
 pub const CLIENTS: Audience = Audience {
     name: "clients",
     bounds: Bounds { connections: 16_384, per_address: 12_288 },
-    start: Start::InTurn,
+    start: Start::Throttled,
     escapes_targets: false,
 };
 

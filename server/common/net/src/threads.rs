@@ -34,7 +34,7 @@ const DEFAULT_COUNT_MAX: usize = 16;
 const TASKS_PER_ROUND_DEFAULT: u32 = 61;
 
 /// A thread starts at most `tasks_per_round / TASKS_PER_START` new connections in a round: 4 by default. This keeps a burst of
-/// new connections from starving the existing connections. See [`Start::InTurn`].
+/// new connections from starving the existing connections. See [`Start::Throttled`].
 const TASKS_PER_START: u32 = 15;
 
 /// Returns the default number of connection threads: the cores available under the process's affinity and cgroup, less one for
@@ -58,18 +58,18 @@ struct Thread {
     runtime: Handle,
     /// The number of connections and streams that the thread serves.
     tasks: AtomicUsize,
-    /// Limits how many `Start::InTurn` tasks start between two polls for I/O.
+    /// Limits how many `Start::Throttled` tasks start between two polls for I/O.
     starts: Semaphore,
 }
 
 /// When a task starts on its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Start the task immediately, without the throttling that `InTurn` applies.
+    /// Start the task immediately.
     AtOnce,
-    /// Throttle the start: a thread starts only a few such tasks between two polls for I/O. So when thousands of clients connect
+    /// A thread starts only a few such tasks between two polls for I/O. So when thousands of clients connect
     /// at once, their handshakes do not starve the existing connections.
-    InTurn,
+    Throttled,
 }
 
 /// Counts a task among the running tasks of its thread until it is dropped. New tasks go to the thread with the fewest.
@@ -150,7 +150,7 @@ impl Threads {
         thread.tasks.fetch_add(1, Ordering::Relaxed);
         let load_guard = LoadGuard(thread.clone());
         thread.runtime.spawn(async move {
-            if start == Start::InTurn {
+            if start == Start::Throttled {
                 load_guard.0.wait_for_turn().await;
             }
             task.await;

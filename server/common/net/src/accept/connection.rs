@@ -75,7 +75,7 @@ impl Connection {
     pub fn remote_peer(&self) -> RemotePeer {
         RemotePeer {
             address: self.from,
-            tls_status: self.stream.opening(),
+            tls_status: self.stream.shared_status(),
             token_slot: self.token_slot.clone(),
         }
     }

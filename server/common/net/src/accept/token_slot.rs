@@ -17,31 +17,38 @@ pub struct TokenSlot {
     connections_by_token: Arc<FairSemaphore>,
     /// The metric that counts connections that were closed because their access token had too many open connections.
     refused: Counter,
-    /// A guard that counts this connection against its access token's connection limit. It is unset until the client presents a
-    /// token, and is set to `None` if that token already had too many connections.
-    guard: OnceLock<Option<FairPlace>>,
+    /// Unset until the client presents a token.
+    admission: OnceLock<Admission>,
+}
+
+#[derive(Debug)]
+enum Admission {
+    /// The connection counts against its token until the place is dropped.
+    Admitted { _place: FairPlace },
+    /// The token already had too many connections.
+    Refused,
 }
 
 impl TokenSlot {
     /// Creates the state for a connection that has not presented a token yet.
     pub fn new(connections_by_token: Arc<FairSemaphore>, refused: Counter) -> Arc<TokenSlot> {
-        Arc::new(TokenSlot { connections_by_token, refused, guard: OnceLock::new() })
+        Arc::new(TokenSlot { connections_by_token, refused, admission: OnceLock::new() })
     }
 
     /// Returns whether requests may use this connection. The first call counts the connection against `token`.
     pub fn admits(&self, token: TokenId) -> bool {
-        let guard = self.guard.get_or_init(|| {
-            let guard = self.connections_by_token.take(token);
-            if guard.is_none() {
+        let admission = self.admission.get_or_init(|| match self.connections_by_token.take(token) {
+            Some(place) => Admission::Admitted { _place: place },
+            None => {
                 self.refused.inc();
+                Admission::Refused
             }
-            guard
         });
-        guard.is_some()
+        matches!(admission, Admission::Admitted { .. })
     }
 
     /// Whether the connection must be closed because its token has too many connections.
     pub fn is_refused(&self) -> bool {
-        matches!(self.guard.get(), Some(None))
+        matches!(self.admission.get(), Some(Admission::Refused))
     }
 }

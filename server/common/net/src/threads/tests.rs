@@ -33,7 +33,7 @@ async fn a_burst_of_new_connections_does_not_starve_other_tasks() {
     let threads = Threads::current();
     for _ in 0..1_000 {
         let started = started.clone();
-        threads.spawn(Start::InTurn, async move { _ = started.fetch_add(1, Ordering::Relaxed) });
+        threads.spawn(Start::Throttled, async move { _ = started.fetch_add(1, Ordering::Relaxed) });
     }
 
     // Count how often another task runs until all connections have started.

@@ -41,8 +41,7 @@ pub struct MaybeTls {
 
 enum State {
     Plain(TcpStream),
-    /// The client has not sent anything yet.
-    New(TcpStream, Arc<LiveTls>),
+    AwaitingFirstByte(TcpStream, Arc<LiveTls>),
     Handshake(Box<Accept<TcpStream>>, Arc<LiveTls>),
     Encrypted(Box<TlsStream<TcpStream>>),
     Failed,
@@ -52,7 +51,7 @@ impl MaybeTls {
     /// Wraps a new connection. `tls` is the port's TLS configuration, if it has one.
     pub fn new(tcp: TcpStream, tls: Option<Arc<LiveTls>>) -> MaybeTls {
         let state = match tls {
-            Some(tls) => State::New(tcp, tls),
+            Some(tls) => State::AwaitingFirstByte(tcp, tls),
             None => State::Plain(tcp),
         };
         MaybeTls { state, status: Arc::default() }
@@ -61,7 +60,7 @@ impl MaybeTls {
     /// Returns a shared cell that says how the client opened the connection: with TLS, with a client certificate, or without the
     /// required TLS. The cell is set after the first read and any handshake. It stays empty for plain text on a port that allows
     /// plain text.
-    pub fn opening(&self) -> Arc<OnceLock<TlsStatus>> {
+    pub fn shared_status(&self) -> Arc<OnceLock<TlsStatus>> {
         self.status.clone()
     }
 
@@ -71,7 +70,7 @@ impl MaybeTls {
             match &mut self.state {
                 State::Plain(_) | State::Encrypted(_) => return Poll::Ready(Ok(())),
                 State::Failed => return Poll::Ready(Err(ErrorKind::NotConnected.into())),
-                State::New(tcp, _) => {
+                State::AwaitingFirstByte(tcp, _) => {
                     let mut first = [HANDSHAKE];
                     // At EOF the peek leaves `first` unchanged, and the handshake then reports the EOF.
                     ready!(tcp.poll_peek(context, &mut ReadBuf::new(&mut first)))?;
@@ -96,10 +95,10 @@ impl MaybeTls {
         }
     }
 
-    /// Leaves `State::New`: starts the TLS handshake if the client's first byte asks for it, and otherwise uses plain text.
+    /// Starts the TLS handshake if the client's first byte asks for it, and otherwise uses plain text.
     fn choose_transport(&mut self, first_byte: u8) {
         // Move the socket out of the state. `Failed` is only a placeholder until the next state is assigned.
-        let State::New(tcp, tls) = std::mem::replace(&mut self.state, State::Failed) else {
+        let State::AwaitingFirstByte(tcp, tls) = std::mem::replace(&mut self.state, State::Failed) else {
             unreachable!("it was new a moment ago")
         };
         if first_byte == HANDSHAKE {
@@ -182,7 +181,7 @@ impl AsyncWrite for MaybeTls {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            State::Plain(tcp) | State::New(tcp, _) => Pin::new(tcp).poll_shutdown(context),
+            State::Plain(tcp) | State::AwaitingFirstByte(tcp, _) => Pin::new(tcp).poll_shutdown(context),
             State::Encrypted(tls) => Pin::new(tls.as_mut()).poll_shutdown(context),
             _ => Poll::Ready(Ok(())),
         }

@@ -12,9 +12,7 @@ const TRANSFER_ENCODING: &str = "transfer-encoding:";
 /// A minimal HTTP/1 parser that tracks where each request starts, so that headers and bodies are never changed.
 pub(super) struct Framing {
     state: ParserState,
-    /// The start of the current line. The first `line_bytes` bytes are valid.
-    line: [u8; LINE_BYTES_MAX],
-    line_bytes: usize,
+    line: LineStart,
     /// The state that the parser enters after the request's headers. Headers such as `Content-Length` and `Transfer-Encoding`
     /// change it, because they say where the body ends.
     after_head: ParserState,
@@ -43,7 +41,7 @@ const REQUEST_START: ParserState = ParserState::RequestLine { is_in_query: false
 
 impl Framing {
     pub(super) fn new() -> Framing {
-        Framing { state: REQUEST_START, line: [0; LINE_BYTES_MAX], line_bytes: 0, after_head: REQUEST_START }
+        Framing { state: REQUEST_START, line: LineStart::new(), after_head: REQUEST_START }
     }
 
     /// Stops parsing, so that no further byte is escaped.
@@ -91,26 +89,24 @@ impl Framing {
             }
         }
 
-        let kept = text.len().min(LINE_BYTES_MAX - self.line_bytes);
-        self.line[self.line_bytes..][..kept].copy_from_slice(&text[..kept]);
-        self.line_bytes += kept;
+        self.line.append(text);
 
         let Some(end) = end else { return bytes.len() };
         self.state = self.finish_line();
-        self.line_bytes = 0;
+        self.line.clear();
         end + 1
     }
 
     /// Interprets the line that has just ended, and returns the next state.
     fn finish_line(&mut self) -> ParserState {
-        let line = self.trimmed_line();
+        let line = self.line.trimmed();
         match self.state {
             ParserState::RequestLine { .. } if line.starts_with(b"PRI * HTTP/2") => ParserState::Stopped,
             ParserState::RequestLine { .. } | ParserState::Trailer if line.is_empty() => REQUEST_START,
             ParserState::RequestLine { .. } => ParserState::Header,
             ParserState::Header if line.is_empty() => std::mem::replace(&mut self.after_head, REQUEST_START),
             ParserState::Header => self.finish_header(),
-            ParserState::ChunkSize => self.parse_chunk_size().unwrap_or(ParserState::Stopped),
+            ParserState::ChunkSize => self.line.parse_chunk_size().unwrap_or(ParserState::Stopped),
             unchanged => unchanged,
         }
     }
@@ -119,13 +115,36 @@ impl Framing {
     fn finish_header(&mut self) -> ParserState {
         // `Transfer-Encoding` takes precedence over `Content-Length`.
         let is_chunked = self.after_head == ParserState::ChunkSize;
-        if self.is_header(TRANSFER_ENCODING) {
+        if self.line.is_header(TRANSFER_ENCODING) {
             self.after_head = ParserState::ChunkSize;
-        } else if self.is_header(CONTENT_LENGTH) && !is_chunked {
-            let Some(length) = self.parse_content_length() else { return ParserState::Stopped };
+        } else if self.line.is_header(CONTENT_LENGTH) && !is_chunked {
+            let Some(length) = self.line.parse_content_length() else { return ParserState::Stopped };
             self.after_head = ParserState::Body { left: length };
         }
         ParserState::Header
+    }
+}
+
+/// The first `LINE_BYTES_MAX` bytes of the current line, which may arrive in several reads.
+struct LineStart {
+    bytes: [u8; LINE_BYTES_MAX],
+    length: usize,
+}
+
+impl LineStart {
+    fn new() -> LineStart {
+        LineStart { bytes: [0; LINE_BYTES_MAX], length: 0 }
+    }
+
+    /// Appends as much of `text` as fits.
+    fn append(&mut self, text: &[u8]) {
+        let kept = text.len().min(LINE_BYTES_MAX - self.length);
+        self.bytes[self.length..][..kept].copy_from_slice(&text[..kept]);
+        self.length += kept;
+    }
+
+    fn clear(&mut self) {
+        self.length = 0;
     }
 
     fn parse_content_length(&self) -> Option<u64> {
@@ -144,16 +163,16 @@ impl Framing {
     }
 
     fn is_header(&self, name: &str) -> bool {
-        self.trimmed_line().get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
+        self.trimmed().get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
     }
 
     /// The current line, or `None` if its end may have been cut off.
     fn whole_line(&self) -> Option<&[u8]> {
-        if self.line_bytes < LINE_BYTES_MAX { Some(self.trimmed_line()) } else { None }
+        if self.length < LINE_BYTES_MAX { Some(self.trimmed()) } else { None }
     }
 
-    fn trimmed_line(&self) -> &[u8] {
-        self.line[..self.line_bytes].trim_ascii()
+    fn trimmed(&self) -> &[u8] {
+        self.bytes[..self.length].trim_ascii()
     }
 }
 
