@@ -226,9 +226,7 @@ impl Simulation {
         // operation id.
         let is_command = op.is_some();
         let is_rejected = status.is_shutting_down || (status.disk_is_low && is_command);
-        if running.replica.is_serving()
-            && status.log_version >= LogVersion::SLOTS_FOLLOW_SESSIONS
-            && !is_rejected
+        if running.replica.is_serving() && status.log_version >= LogVersion::WORKER_HEARTBEATS && !is_rejected
         {
             self.history.session_activity.push(history::SessionActivity {
                 at: self.now,

@@ -240,7 +240,7 @@ fn lowest_level(previous: Option<&Allowance>, full: f64, feedback: &FeedbackRule
         None => full / CUT_FACTOR_MAX,
     };
     // Apply the user's minimum, a percentage of the stated limit, only if it is above the default.
-    if feedback.pace_floor_percent > FeedbackRules::PACE_FLOOR {
+    if feedback.pace_floor_percent > FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT {
         floor = floor.max(full * f64::from(feedback.pace_floor_percent) / 100.0);
     }
     if tollgate_limiter::seeded_bug!("cut-has-no-floor") {

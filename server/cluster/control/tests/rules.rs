@@ -119,7 +119,7 @@ fn the_queue_wait_for_retries_to_a_failing_endpoint_is_capped_despite_heavy_othe
 
     let retry = retry_at("exports");
 
-    assert_eq!(leader.limiter.wait_max(leader.now, &retry), Some(ProbedPause::BROKEN_WAIT));
+    assert_eq!(leader.limiter.wait_max(leader.now, &retry), Some(ProbedPause::BROKEN_ENDPOINT_WAIT_MAX));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn the_queue_wait_for_retries_is_capped_only_if_failures_continue_after_retry_af
     let retry = retry_at("exports");
     // Run each case for 20 s. A `Retry-After` of 3 s ends in that time and the endpoint fails again, but a wait of 50 s does not
     // end.
-    for (retry_after_s, expected_wait_max) in [(3, Some(ProbedPause::BROKEN_WAIT)), (50, None)] {
+    for (retry_after_s, expected_wait_max) in [(3, Some(ProbedPause::BROKEN_ENDPOINT_WAIT_MAX)), (50, None)] {
         let retry_after = Some(Nanos::from_secs(retry_after_s));
         let mut leader = Leader::new(resource_with_high_limit());
 

@@ -297,7 +297,7 @@ pub enum Change {
     /// Removes a member.
     #[n(2)]
     Remove(#[n(0)] NodeId),
-    /// Promotes a learner, and removes the voter that has the same address. Added in [`LogVersion::NODES_NUMBER_THEMSELVES`].
+    /// Promotes a learner, and removes the voter that has the same address. Added in [`LogVersion::LEADER_ASSIGNS_NODE_IDS`].
     #[n(3)]
     Replace {
         /// The voter to remove.

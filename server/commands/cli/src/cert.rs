@@ -129,7 +129,7 @@ pub(super) fn issue_to_node(
     // Besides the hosts, the certificate has a name by which the other nodes recognise a member of their cluster.
     let (name, file) = match id {
         Some(id) => (peer::name_of(cluster, id), format!("node-{id}")),
-        None => (peer::name_of_any(cluster), "node".to_owned()),
+        None => (peer::wildcard_node_name(cluster), "node".to_owned()),
     };
     let names = std::iter::once(name).chain(hosts).collect();
     let issued = read_authority(dir)?.issue(names, Usage::Node, Validity::days(clock::wall(), days));

@@ -85,7 +85,7 @@ impl Resource {
     /// Like `predecessors`, for two definitions that [`check_change`](Self::check_change) has not compared, such as a template and
     /// its override. It pairs only limits of one kind, scope and dimension. A concurrency limit also takes over the slots of one
     /// that counts the same calls under another name.
-    pub fn counterparts(&self, to: &Resource) -> Vec<Option<usize>> {
+    pub fn compatible_predecessors(&self, to: &Resource) -> Vec<Option<usize>> {
         let mut predecessors = self.predecessors(to);
         for (limit, predecessor) in to.limits.iter().zip(&mut predecessors) {
             if let Some(index) = *predecessor
@@ -134,7 +134,7 @@ impl Resource {
         &'a self,
         to: &'a Resource,
     ) -> Vec<(&'a LimitName, &'a LimitName, Option<&'static str>)> {
-        let predecessors = self.counterparts(to);
+        let predecessors = self.compatible_predecessors(to);
         let mut removed = Vec::new();
         for (index, old) in self.limits.iter().enumerate() {
             if !predecessors.contains(&Some(index)) {

@@ -38,7 +38,7 @@ impl CallResult {
     /// webhooks.
     pub const TTL_MAX: Nanos = Nanos::from_secs(30 * 24 * 3600);
     /// The maximum time for which a result is cached while the cluster still follows the rules of an older release.
-    pub const TTL_MAX_AT_FIRST: Nanos = Nanos::from_secs(7 * 24 * 3600);
+    pub const LEGACY_TTL_MAX: Nanos = Nanos::from_secs(7 * 24 * 3600);
 }
 
 /// A result of at most [`ResultBytes::MAX`] bytes. Clones share the buffer, because many requests may receive the result at once.

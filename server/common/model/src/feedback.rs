@@ -23,7 +23,7 @@ pub struct FeedbackRules {
     #[n(3)]
     pub pace_recovery: Nanos,
     /// The lowest percentage of the full rate to which the vendor's refusals can reduce the rate. The controller ignores values
-    /// up to `PACE_FLOOR`. With 100, refusals do not reduce the rate.
+    /// up to `PACE_FLOOR_PERCENT_DEFAULT`. With 100, refusals do not reduce the rate.
     #[n(4)]
     pub pace_floor_percent: u32,
     /// Caps how much vendor responses can reduce a limit, in percent of the limit. With 0, the numbers in responses are ignored.
@@ -43,7 +43,7 @@ pub struct FeedbackRules {
 impl FeedbackRules {
     /// The default of `pace_floor_percent`. The controller enforces that setting only if it is above this value, so by default,
     /// repeated refusals can lower the rate below 10 %.
-    pub const PACE_FLOOR: u32 = 10;
+    pub const PACE_FLOOR_PERCENT_DEFAULT: u32 = 10;
     /// The upper bound for `ramp` and `pace_recovery`.
     pub const LONGEST: Nanos = Nanos::from_secs(24 * 3600);
     /// The lower bound for `pace_recovery`.
@@ -54,7 +54,7 @@ impl Default for FeedbackRules {
     /// The default rules:
     ///
     /// * After a pause, the rate starts at 10 % of the full rate, and reaches the full rate within 10 s.
-    /// * Refusals lower the rate, if necessary below 10 % (see `PACE_FLOOR`). It starts to rise again after at most five minutes.
+    /// * Refusals lower the rate, if necessary below 10 % (see `PACE_FLOOR_PERCENT_DEFAULT`). It starts to rise again after at most five minutes.
     /// * The usage and limits that the vendor reports can reduce a limit by at most half.
     /// * One response can cause a pause of up to an hour.
     fn default() -> FeedbackRules {
@@ -63,7 +63,7 @@ impl Default for FeedbackRules {
             ramp: Nanos::from_secs(10),
             ramp_from_percent: 10,
             pace_recovery: Nanos::from_secs(300),
-            pace_floor_percent: FeedbackRules::PACE_FLOOR,
+            pace_floor_percent: FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT,
             trusted_percent: 50,
             longest_wait: VendorAnswer::LONGEST_WAIT,
         }

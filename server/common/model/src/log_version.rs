@@ -31,34 +31,34 @@ impl LogVersion {
 /// The changes of version 2, which include access tokens, the history and calendar windows.
 impl LogVersion {
     /// The addresses of a member can be changed.
-    pub const MEMBERS_MOVE: LogVersion = LogVersion(2);
+    pub const MEMBER_ADDRESS_CHANGES: LogVersion = LogVersion(2);
 
     /// Fixed windows can follow the months and weeks of the calendar.
-    pub const WINDOWS_FOLLOW_MONTHS: LogVersion = LogVersion(2);
+    pub const MONTHLY_AND_WEEKLY_WINDOWS: LogVersion = LogVersion(2);
 
     /// Resources declare their known operations.
-    pub const OPERATIONS_ARE_KNOWN: LogVersion = LogVersion(2);
+    pub const RESOURCES_DECLARE_OPERATIONS: LogVersion = LogVersion(2);
 
     /// The replicated state records the log version that each member supports.
     pub const MEMBER_VERSIONS_ARE_RECORDED: LogVersion = LogVersion(2);
 
     /// For a fixed window that begins with its first call: the limiter allows for that call never reaching the vendor. The
     /// vendor's window then begins later, and the limiter's window stays open until the vendor's has ended.
-    pub const CALLS_MAY_NOT_ARRIVE: LogVersion = LogVersion(2);
+    pub const WINDOW_OPENING_CALL_MAY_BE_LOST: LogVersion = LogVersion(2);
 
     /// After the dispatch tolerance is lowered, earlier permits still count with the tolerance under which they were granted.
-    pub const OLD_TOLERANCE_COUNTS: LogVersion = LogVersion(2);
+    pub const PERMITS_KEEP_DISPATCH_TOLERANCE: LogVersion = LogVersion(2);
 
     /// When a vendor's response states the remaining quota, the limiter compares it with what its own counter had left when that
     /// call was granted. If two responses in a row show a large difference, the limiter debits all of it.
-    pub const REMAINING_IS_OF_THE_CALL: LogVersion = LogVersion(2);
+    pub const REMAINING_QUOTA_COMPARED_AT_GRANT: LogVersion = LogVersion(2);
 
     /// A vendor's refusal halves the current rate of grants. If traffic started less than ten seconds ago, that rate is averaged
     /// over the time since the start, and no longer over a full ten seconds.
-    pub const YOUNG_LOADS_ARE_MEASURED: LogVersion = LogVersion(2);
+    pub const RATE_MEASURED_SINCE_TRAFFIC_START: LogVersion = LogVersion(2);
 
     /// A call that was never sent is removed from the measured throughput, and does not count against a reduced rate of grants.
-    pub const UNSENT_CALLS_HAVE_NO_RATE: LogVersion = LogVersion(2);
+    pub const THROUGHPUT_OMITS_UNSENT_CALLS: LogVersion = LogVersion(2);
 
     /// A resource with keys remembers for a while which key a released permit had.
     pub const RELEASED_KEYS_ARE_REMEMBERED: LogVersion = LogVersion(2);
@@ -80,10 +80,10 @@ impl LogVersion {
     pub const CALLS_COUNT_FROM_THEIR_END: LogVersion = LogVersion(3);
 
     /// The leader gives ids to new nodes, and a new non-voting member replaces the voting member that has the same address.
-    pub const NODES_NUMBER_THEMSELVES: LogVersion = LogVersion(3);
+    pub const LEADER_ASSIGNS_NODE_IDS: LogVersion = LogVersion(3);
 
     /// When the vendor refuses a call, only similar calls, such as those of the same operation or subject, are delayed.
-    pub const REFUSALS_HAVE_A_SCOPE: LogVersion = LogVersion(3);
+    pub const REFUSALS_DELAY_ONLY_SIMILAR_CALLS: LogVersion = LogVersion(3);
 
     /// Token buckets allow for calls that reach the vendor late, and all rate limits give a deadline for using a permit.
     pub const BUCKETS_EXPECT_LATE_CALLS: LogVersion = LogVersion(3);
@@ -109,24 +109,24 @@ impl LogVersion {
 impl LogVersion {
     /// Only a burst of vendor refusals lowers the rate of grants, and it drops to the rate that the vendor accepted. The gradual
     /// return to the full rate after a pause is shorter than the pause.
-    pub const PACES_FOLLOW_ACCEPTED_RATE: LogVersion = LogVersion(4);
+    pub const SLOWDOWN_TO_ACCEPTED_RATE: LogVersion = LogVersion(4);
 
     /// Calls have an endpoint. A vendor refusal pauses only that endpoint or operation, until the vendor also refuses a second
     /// one. Then all calls of the key are paused.
-    pub const REFUSALS_START_NARROW: LogVersion = LogVersion(4);
+    pub const REFUSALS_PAUSE_ENDPOINT_FIRST: LogVersion = LogVersion(4);
 
     /// A failed retry does not count as a new failure for a circuit breaker or for lowering the rate of grants.
     pub const RETRIES_COUNT_ONCE: LogVersion = LogVersion(4);
 
     /// An API key that the vendor rejects is taken out of rotation.
-    pub const REJECTED_KEYS_REST: LogVersion = LogVersion(4);
+    pub const REJECTED_KEYS_LEAVE_ROTATION: LogVersion = LogVersion(4);
 
     /// A limit that was lowered to the amount that the vendor reports follows later reports, both down and back up.
-    pub const NEWER_FIGURES_REPLACE_OLDER: LogVersion = LogVersion(4);
+    pub const LIMITS_FOLLOW_LATEST_VENDOR_REPORT: LogVersion = LogVersion(4);
 
     /// For a fixed window that begins with its first call: the limiter assumes that this call reached the vendor, unless the
     /// client reports otherwise.
-    pub const UNREPORTED_CALLS_ARRIVE: LogVersion = LogVersion(4);
+    pub const WINDOW_OPENING_CALL_PRESUMED_ARRIVED: LogVersion = LogVersion(4);
 
     /// The cluster records which of the responses on proxies' disks are stale.
     pub const CACHES_ARE_VALIDATED: LogVersion = LogVersion(4);
@@ -143,14 +143,14 @@ impl LogVersion {
 
     /// If a vendor states that a call cost less than its permit acquired, the difference is refunded. Stated costs also correct
     /// limits with a dimension, and are read from responses with a 4xx status.
-    pub const STATED_COSTS_SETTLE: LogVersion = LogVersion(4);
+    pub const VENDOR_COSTS_CORRECT_DEBITS: LogVersion = LogVersion(4);
 
     /// The figures in a vendor's response do not apply to limits that count only other operations.
-    pub const FIGURES_ARE_OF_THE_OPERATION: LogVersion = LogVersion(4);
+    pub const VENDOR_FIGURES_PER_OPERATION: LogVersion = LogVersion(4);
 
     /// A request marks the fields that a node has derived from the call's HTTP route. A retry is compared without those fields, so it
     /// is recognised even if another node derives other values.
-    pub const ROUTES_ARE_MARKED: LogVersion = LogVersion(4);
+    pub const ROUTE_DERIVED_FIELDS_ARE_MARKED: LogVersion = LogVersion(4);
 
     /// A response that says that no quota is left pauses similar calls, even if the vendor served the call.
     pub const SPENT_QUOTAS_PAUSE: LogVersion = LogVersion(4);
@@ -175,56 +175,56 @@ impl LogVersion {
     pub const RETRIES_HAVE_A_BUDGET: LogVersion = LogVersion(5);
 
     /// A 503 that asks for no wait counts as throttling, and not as an outage, if the vendor serves other calls between its 503s.
-    pub const SHED_LOAD_IS_REFUSED: LogVersion = LogVersion(5);
+    pub const INTERMITTENT_503_IS_THROTTLING: LogVersion = LogVersion(5);
 
     /// Editing a resource never resets its usage. A rate limit inherits the usage of the limit that it replaces, and gets its own
     /// usage back if it is restored after it was removed or shortened.
-    pub const NO_EDIT_REFILLS: LogVersion = LogVersion(5);
+    pub const EDITS_PRESERVE_USAGE: LogVersion = LogVersion(5);
 
     /// A release can say that its call got no response. The slots then stay taken until the call has probably ended.
     pub const UNANSWERED_CALLS_KEEP_SLOTS: LogVersion = LogVersion(5);
 
     /// If the vendor refuses calls while a concurrency limit is full, the limiter uses fewer of its slots instead of lowering the rate.
-    pub const SLOTS_ADAPT: LogVersion = LogVersion(5);
+    pub const REFUSALS_REDUCE_SLOTS: LogVersion = LogVersion(5);
 
     /// A reduced rate spaces calls evenly, and can be far below the defined limit. The limiter soon tries a higher rate again.
-    pub const PACES_PROBE: LogVersion = LogVersion(5);
+    pub const SLOWDOWNS_TRY_HIGHER_RATES: LogVersion = LogVersion(5);
 
     /// The history leaves out a permit that is released without an outcome and at no cost.
-    pub const UNUSED_PERMITS_ARE_NO_CALLS: LogVersion = LogVersion(5);
+    pub const HISTORY_OMITS_UNUSED_PERMITS: LogVersion = LogVersion(5);
 
     /// The leader passes requests to pause, resume or cancel an import to the proxies.
     pub const IMPORTS: LogVersion = LogVersion(5);
 
     /// A proxy that reports a write gets the cache versions before and after its report, which show whether another write overlapped.
-    pub const WRITES_LEARN_VERSIONS: LogVersion = LogVersion(5);
+    pub const WRITE_REPORTS_RETURN_CACHE_VERSIONS: LogVersion = LogVersion(5);
 
     /// The cluster knows which version of each OAuth refresh token is the newest.
-    pub const REFRESHES_ARE_CLAIMED: LogVersion = LogVersion(5);
+    pub const OAUTH_REFRESH_CLAIMS: LogVersion = LogVersion(5);
 
     /// If one operation or endpoint fails but the last successful call was to another, the circuit needs more failures to open. If
     /// the failures continue, the failing calls get only a small share of a busy rate limit.
-    pub const ONE_ACTION_IS_NO_OUTAGE: LogVersion = LogVersion(5);
+    pub const CIRCUIT_TOLERATES_ONE_FAILING_ENDPOINT: LogVersion = LogVersion(5);
 }
 
 /// The changes of version 6, which include the leader's controller and the workers' heartbeats.
 impl LogVersion {
     /// The usage attributed to programs outside Tollgate falls when the vendor's newer responses no longer show it. A limit
     /// that is exhausted only by such usage still permits test calls.
-    pub const USE_BY_OTHERS_FALLS: LogVersion = LogVersion(6);
+    pub const EXTERNAL_USAGE_CAN_DECREASE: LogVersion = LogVersion(6);
 
     /// The limiter infers nothing from failed calls. It enforces the restrictions that the leader's controller writes to the log.
     pub const CONTROLLER_RESTRICTS: LogVersion = LogVersion(6);
 
     /// The log keeps the last problems of a stopped proxy, so that a change of leader does not end their alerts.
-    pub const PROBLEMS_OUTLAST_LEADERS: LogVersion = LogVersion(6);
+    pub const PROXY_PROBLEMS_ARE_REPLICATED: LogVersion = LogVersion(6);
 
     /// The slots of a call come back early if its worker stops sending heartbeats.
-    pub const SLOTS_FOLLOW_SESSIONS: LogVersion = LogVersion(6);
+    pub const WORKER_HEARTBEATS: LogVersion = LogVersion(6);
 
     /// If clients return permits that were too old to use, each return after the first makes the limiter assume that a few calls
     /// reach the vendor late. In earlier versions, one return made all calls count as late for a while.
-    pub const LATENESS_FOLLOWS_RETURNS: LogVersion = LogVersion(6);
+    pub const LATE_CALLS_ESTIMATED_PER_STALE_PERMIT: LogVersion = LogVersion(6);
 
     /// The audit log records that a tenant was connected or removed.
     pub const TENANTS_ARE_AUDITED: LogVersion = LogVersion(6);

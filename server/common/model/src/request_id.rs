@@ -24,7 +24,7 @@ impl RequestId {
 
     /// Returns this id in the id space of the given team (group of access tokens).
     #[must_use]
-    pub fn of_token(self, token: TokenId) -> RequestId {
+    pub fn of_team(self, token: TokenId) -> RequestId {
         // `seeded_bug!` is false in normal builds. Tests turn it on to check that they detect ids that teams share.
         if crate::seeded_bug!("tokens-share-request-ids") {
             return RequestId { token: None, ..self };
@@ -87,8 +87,8 @@ mod tests {
         let given = |text: &str| RequestId::new(text).unwrap();
         let ids = [
             given("x"),
-            given("x").of_token(TokenId(1)),
-            given("x").of_token(TokenId(2)),
+            given("x").of_team(TokenId(1)),
+            given("x").of_team(TokenId(2)),
             given("token-1:x"),
             given("1:x"),
         ];

@@ -24,10 +24,10 @@ impl Command {
             Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. } if acquire.call_id.is_some() => {
                 LogVersion::UNANSWERED_CALLS_KEEP_SLOTS
             }
-            Command::ClaimRefresh(_) => LogVersion::REFRESHES_ARE_CLAIMED,
+            Command::ClaimRefresh(_) => LogVersion::OAUTH_REFRESH_CLAIMS,
             Command::RecordTenantChange(..) => LogVersion::TENANTS_ARE_AUDITED,
             Command::Restrict(_) => LogVersion::CONTROLLER_RESTRICTS,
-            Command::MarkSilent(_) | Command::MarkAlive(_) => LogVersion::SLOTS_FOLLOW_SESSIONS,
+            Command::MarkSilent(_) | Command::MarkAlive(_) => LogVersion::WORKER_HEARTBEATS,
             Command::Restore(_) => LogVersion::BACKUPS_ARE_RESTORED,
             Command::WatchCache(_) | Command::ReportWrite(_) => LogVersion::CACHES_ARE_VALIDATED,
             _ => LogVersion::FIRST,
@@ -45,9 +45,13 @@ fn version_for_definition(resource: &Resource) -> LogVersion {
         return LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE;
     }
     if resource.limits.iter().any(is_monthly_or_weekly) {
-        return LogVersion::WINDOWS_FOLLOW_MONTHS;
+        return LogVersion::MONTHLY_AND_WEEKLY_WINDOWS;
     }
-    if resource.known_operations.is_default() { LogVersion::FIRST } else { LogVersion::OPERATIONS_ARE_KNOWN }
+    if resource.known_operations.is_default() {
+        LogVersion::FIRST
+    } else {
+        LogVersion::RESOURCES_DECLARE_OPERATIONS
+    }
 }
 
 fn is_monthly_or_weekly(limit: &Limit) -> bool {

@@ -83,7 +83,7 @@ pub struct ProbedPause {
 impl ProbedPause {
     /// Once an endpoint has been broken (see `is_broken`) for this long, a retry also waits for at most this long. The value is
     /// about the time that the six attempts of a call take.
-    pub const BROKEN_WAIT: Nanos = Nanos::from_secs(15);
+    pub const BROKEN_ENDPOINT_WAIT_MAX: Nanos = Nanos::from_secs(15);
 }
 
 /// A rate below the limits. Rates are in millionths of a cost unit per second.

@@ -145,13 +145,13 @@ impl SecretSource {
         source.or(text.map(SecretSource::Text))
     }
 
-    /// Whether the value differs by tenant. Unlike `is_tenants_own`, this includes literal text that contains `{tenant}`.
-    pub fn is_by_tenant(&self) -> bool {
-        self.is_tenants_own() || matches!(self, SecretSource::Text(text) if text.contains(TENANT))
+    /// Whether the value differs by tenant. Unlike `needs_secret_per_tenant`, this includes literal text that contains `{tenant}`.
+    pub fn varies_by_tenant(&self) -> bool {
+        self.needs_secret_per_tenant() || matches!(self, SecretSource::Text(text) if text.contains(TENANT))
     }
 
     /// Whether a secret must be provided separately for each tenant. A caller then cannot use an invented tenant name.
-    pub fn is_tenants_own(&self) -> bool {
+    pub fn needs_secret_per_tenant(&self) -> bool {
         *self == SecretSource::Connected
             || matches!(self, SecretSource::File(file) if file.to_string_lossy().contains(TENANT))
     }

@@ -78,11 +78,11 @@ struct LoadGuard(Arc<Thread>);
 impl ThreadPool {
     /// Starts `count` threads, at least one.
     pub fn start(count: usize) -> io::Result<ThreadPool> {
-        ThreadPool::with_round(count, TASKS_PER_ROUND_DEFAULT)
+        ThreadPool::with_tasks_per_round(count, TASKS_PER_ROUND_DEFAULT)
     }
 
     /// Starts threads that run up to `tasks_per_round` ready tasks between two polls for I/O.
-    pub fn with_round(count: usize, tasks_per_round: u32) -> io::Result<ThreadPool> {
+    pub fn with_tasks_per_round(count: usize, tasks_per_round: u32) -> io::Result<ThreadPool> {
         let mut runtimes = Vec::new();
         for _ in 0..count.max(1) {
             runtimes

@@ -177,7 +177,7 @@ impl ProxyServer {
             start_tls("--tls-http", WATCHERS.name, setup.tls.tls_http.clone(), &tls_metrics, &mut tasks)?;
         let traces = start_traces(flags, &name)?;
 
-        let pool = ThreadPool::with_round(threads::default_count(), TASKS_PER_ROUND)
+        let pool = ThreadPool::with_tasks_per_round(threads::default_count(), TASKS_PER_ROUND)
             .map_err(|error| error.to_string())?;
         let draining = CancellationToken::new();
         let routes = services::monitoring(proxy.clone(), registry, flags.require_tokens, draining.clone());

@@ -7,7 +7,7 @@
 //! For example, take a limit of two a second, and grants at 0, 900, 1,000 and 1,100 ms. If the first call was lost, the vendor's
 //! window opens at 900 ms and sees three calls.
 //!
-//! From `UNREPORTED_CALLS_ARRIVE` on, the call that opens Tollgate's window counts as served unless its caller reports another
+//! From `WINDOW_OPENING_CALL_PRESUMED_ARRIVED` on, the call that opens Tollgate's window counts as served unless its caller reports another
 //! outcome before that window ends. This is a documented risk. All other calls count as served only if they
 //! are reported as served.
 //!
@@ -61,13 +61,15 @@ impl Outcomes {
         }
         let is_unreported_in_window =
             self.released_at.get(&permit).is_none_or(|at| step.now.cluster + window.period <= *at);
-        step.log_version >= LogVersion::UNREPORTED_CALLS_ARRIVE && opens_window && is_unreported_in_window
+        step.log_version >= LogVersion::WINDOW_OPENING_CALL_PRESUMED_ARRIVED
+            && opens_window
+            && is_unreported_in_window
     }
 }
 
 /// Under old log versions, the limiter assumed that every granted call reaches the vendor.
 fn assumes_all_calls_arrive(step: &Step) -> bool {
-    step.log_version < LogVersion::CALLS_MAY_NOT_ARRIVE
+    step.log_version < LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST
 }
 
 /// Checks the history for the properties that this module describes.

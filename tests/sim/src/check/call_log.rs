@@ -136,9 +136,9 @@ impl<'a> GrantedCall<'a> {
     /// The call's endpoint, or else its operation.
     ///
     /// `is_release` says whether the response came in a release or in a report. A report names the endpoint itself. A release
-    /// relies on the permit, which stores no endpoint before `REFUSALS_START_NARROW`.
+    /// relies on the permit, which stores no endpoint before `REFUSALS_PAUSE_ENDPOINT_FIRST`.
     pub fn endpoint(&self, is_release: bool) -> &'a Label {
-        let is_unknown = is_release && self.step.log_version < LogVersion::REFUSALS_START_NARROW;
+        let is_unknown = is_release && self.step.log_version < LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST;
         if is_unknown || self.acquire.endpoint.is_empty() {
             &self.acquire.operation
         } else {
@@ -178,7 +178,7 @@ impl<'a> Response<'a> {
 
 /// The request's operation, or its endpoint if it has no operation and the log version records endpoints.
 pub fn action(acquire: &Acquire, log_version: LogVersion) -> &Label {
-    let has_endpoints = log_version >= LogVersion::REFUSALS_START_NARROW;
+    let has_endpoints = log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST;
     if has_endpoints && acquire.operation.is_empty() { &acquire.endpoint } else { &acquire.operation }
 }
 

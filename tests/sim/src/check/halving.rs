@@ -40,7 +40,7 @@ impl Load<'_> {
     /// Half of the load's rate at a refusal, in millionths per second. `None` if the limiter follows another rule.
     fn half_rate_if_checkable(&self, step: &Step, answer: &VendorAnswer) -> Option<u64> {
         let age = step.now.cluster.since(self.began_at).max(SHORTEST_RATE_INTERVAL);
-        let log_version_halves = step.log_version < LogVersion::PACES_FOLLOW_ACCEPTED_RATE;
+        let log_version_halves = step.log_version < LogVersion::SLOWDOWN_TO_ACCEPTED_RATE;
         let is_checkable = log_version_halves && answer.wait.is_none() && age <= YOUNG_LOAD_AGE;
         if !is_checkable {
             return None;

@@ -25,7 +25,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     let rejection = log.responses.iter().find(|response| {
         response.answer.rejects_key
             && !response.call.key.is_empty()
-            && response.call.step.log_version >= LogVersion::REJECTED_KEYS_REST
+            && response.call.step.log_version >= LogVersion::REJECTED_KEYS_LEAVE_ROTATION
     });
     if let Some(rejection) = rejection {
         check_rejected_key_is_unused(history, &log, rejection, verdict);

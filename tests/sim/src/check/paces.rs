@@ -89,7 +89,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 
 /// Whether the log version halves the rate at a refusal, instead of following the accepted rate.
 fn uses_halving(log_version: LogVersion) -> bool {
-    log_version < LogVersion::PACES_FOLLOW_ACCEPTED_RATE
+    log_version < LogVersion::SLOWDOWN_TO_ACCEPTED_RATE
 }
 
 /// Returns the period over which to measure the accepted rate, if the run has a `Strict` account. That account defines a single

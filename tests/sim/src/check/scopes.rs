@@ -52,7 +52,7 @@ fn scoped_refusals<'a>(log: &'a CallLog<'a>) -> Vec<Refusal<'a>> {
         let log_version = response.step.log_version;
         let vendor_names_operation = response.answer.concerns.as_deref() == Some(&[CallLabel::Operation])
             && !acquire.operation.is_empty();
-        let is_narrow = vendor_names_operation || log_version >= LogVersion::REFUSALS_START_NARROW;
+        let is_narrow = vendor_names_operation || log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST;
         let action = if is_narrow && !response.action().is_empty() { Some(response.action()) } else { None };
         let is_inferred = action.is_some() && !vendor_names_operation;
 

@@ -45,7 +45,7 @@ impl Client {
         // All clients with a token use the same request ids, which must not collide. Four in five requests are
         // redirected to a resource that the token covers.
         let id = RequestId::new(&self.request_count.to_string()).ok();
-        acquire.request_id = acquire.request_id.take().and(id).map(|id| id.of_token(*token));
+        acquire.request_id = acquire.request_id.take().and(id).map(|id| id.of_team(*token));
         acquire.team = Some(*token);
         if self.random.chance_per_mille(800) {
             acquire.resource = ResourceName::new(resources[0].as_str())

@@ -92,7 +92,7 @@ enum Fullness {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 enum ArrivalStatus {
     /// The counter assumes that the window's first call reached the vendor. This was the only behaviour before
-    /// [`LogVersion::CALLS_MAY_NOT_ARRIVE`](crate::LogVersion::CALLS_MAY_NOT_ARRIVE).
+    /// [`LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST`](crate::LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST).
     #[default]
     #[n(0)]
     Assumed,

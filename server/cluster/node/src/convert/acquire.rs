@@ -79,7 +79,7 @@ impl AcquireParser {
 /// could obtain another team's permit by sending the same id.
 fn with_request_id(acquire: &Acquire, id: RequestId) -> Arc<Acquire> {
     let scoped_id = match acquire.team {
-        Some(team) => id.of_token(team),
+        Some(team) => id.of_team(team),
         None => id,
     };
     Arc::new(Acquire { request_id: Some(scoped_id), ..acquire.clone() })

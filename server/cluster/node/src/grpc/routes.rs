@@ -131,7 +131,8 @@ impl RouteFinder {
         let acquire = Arc::make_mut(acquire);
         // `from_route` marks the derived fields, so that the limiter recognises a retry even if the retry derives other values.
         // Older log versions cannot store it.
-        let marks_derived_fields = node.status.borrow().log_version >= LogVersion::ROUTES_ARE_MARKED;
+        let marks_derived_fields =
+            node.status.borrow().log_version >= LogVersion::ROUTE_DERIVED_FIELDS_ARE_MARKED;
         let mut derived = self.fill_from_routes_of_resource(node, acquire, &http)?;
         for index in 0..acquire.alternatives.len() {
             let derived_for_alternative = self.fill_alternative(node, acquire, index, &http)?;

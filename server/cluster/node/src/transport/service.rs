@@ -64,7 +64,7 @@ impl Peer {
         let names =
             RemotePeer::of(request.extensions()).map(RemotePeer::certificate_names).unwrap_or_default();
         let name = peer::name_of(&self.shared.identity.cluster, caller);
-        let wildcard = peer::name_of_any(&self.shared.identity.cluster);
+        let wildcard = peer::wildcard_node_name(&self.shared.identity.cluster);
         let has_certificate = !names.is_empty();
         let is_valid_for_caller = names.contains(&name) || names.contains(&wildcard);
         if has_certificate && !is_valid_for_caller {

@@ -253,9 +253,9 @@ impl Call {
     pub fn required_log_version(&self) -> LogVersion {
         match self {
             Call::Command { command, .. } => command.required_log_version(),
-            Call::Heartbeat(_) => LogVersion::SLOTS_FOLLOW_SESSIONS,
-            Call::MoveMember(_) => LogVersion::MEMBERS_MOVE,
-            Call::Admit(_) => LogVersion::NODES_NUMBER_THEMSELVES,
+            Call::Heartbeat(_) => LogVersion::WORKER_HEARTBEATS,
+            Call::MoveMember(_) => LogVersion::MEMBER_ADDRESS_CHANGES,
+            Call::Admit(_) => LogVersion::LEADER_ASSIGNS_NODE_IDS,
             Call::OfToken { call, .. } => call.required_log_version().max(LogVersion::TOKENS),
             Call::Query(query) => query.required_log_version(),
             // Older nodes cannot decode the name of a template.
@@ -280,7 +280,7 @@ impl Call {
         {
             // Each team (group of tokens) has its own namespace of request ids.
             let id = match acquire.team {
-                Some(token) => generate_id().of_token(token),
+                Some(token) => generate_id().of_team(token),
                 None => generate_id(),
             };
             Arc::make_mut(acquire).request_id = Some(id);

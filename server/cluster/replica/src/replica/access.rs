@@ -205,7 +205,7 @@ fn tag_with_team(team: TokenId, call: &mut Call) {
             if acquire.team != Some(team) || !is_request_id_tagged {
                 let acquire = Arc::make_mut(acquire);
                 acquire.team = Some(team);
-                acquire.request_id = acquire.request_id.take().map(|id| id.of_token(team));
+                acquire.request_id = acquire.request_id.take().map(|id| id.of_team(team));
             }
         }
         Call::Command { command: Command::CreateResource(_, created_by), .. } => *created_by = Some(team),

@@ -69,7 +69,7 @@ impl<C> Replica<C> {
             return None;
         }
         // Under older log versions, the old voter stays, because their nodes do not know `Change::Replace`.
-        if self.machine.log_version() < LogVersion::NODES_NUMBER_THEMSELVES {
+        if self.machine.log_version() < LogVersion::LEADER_ASSIGNS_NODE_IDS {
             return Some(Change::Promote(new));
         }
 

@@ -129,7 +129,7 @@ impl<C> Replica<C> {
     ) {
         let Some(leadership) = &mut self.leadership else { return };
         // Until all members support sessions, heartbeats are rejected, so every worker would seem silent.
-        let has_sessions = self.machine.log_version() >= LogVersion::SLOTS_FOLLOW_SESSIONS;
+        let has_sessions = self.machine.log_version() >= LogVersion::WORKER_HEARTBEATS;
         let worker = if has_sessions { worker } else { None };
         open.worker.clone_from(&worker);
         leadership.command_queue.push_for_client(command, open);

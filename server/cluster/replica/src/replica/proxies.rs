@@ -338,7 +338,7 @@ impl<C> Replica<C> {
     pub(super) fn sweep_proxies(&mut self, now: Nanos) {
         if let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.is_established) {
             // Load the problems that earlier leaders recorded. Under older log versions, problems are kept only in memory.
-            if self.machine.log_version() >= LogVersion::PROBLEMS_OUTLAST_LEADERS {
+            if self.machine.log_version() >= LogVersion::PROXY_PROBLEMS_ARE_REPLICATED {
                 leadership.proxies.restore_problems(self.machine.proxies(), now);
             }
             leadership.proxies.sweep(self.machine.proxies(), now);

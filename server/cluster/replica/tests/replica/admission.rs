@@ -146,7 +146,7 @@ fn no_node_is_admitted_while_a_member_has_an_older_version() {
     let number = cluster.send_call(leader, admit_at_address_of(4, 4));
     cluster.wait_for_reply(number);
     let refusal =
-        ReplicaError::NotAllUpgraded { needed: LogVersion::NODES_NUMBER_THEMSELVES, behind: vec![3] };
+        ReplicaError::NotAllUpgraded { needed: LogVersion::LEADER_ASSIGNS_NODE_IDS, behind: vec![3] };
     assert_eq!(cluster.reply(number), Some(&Err(refusal)));
 }
 

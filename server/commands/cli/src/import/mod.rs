@@ -39,7 +39,7 @@ use self::{
     send::{SendOutcome, Sender},
 };
 use crate::{
-    Code, Failure, Output,
+    Failure, Output,
     calls::{text::seconds, watch::Screen},
     print,
 };

@@ -16,7 +16,7 @@ use tollgate_model::{NodeId, WallTime};
 use x509_parser::parse_x509_certificate;
 
 use super::{
-    peer::{NodeCertificateVerifier, dns_names, name_of, name_of_any},
+    peer::{NodeCertificateVerifier, dns_names, name_of, wildcard_node_name},
     settings::{ClientCertificates, PortTls},
 };
 
@@ -150,7 +150,7 @@ fn check_name(
     node: Option<NodeId>,
 ) -> Result<(), TlsError> {
     let names = dns_names(certificate);
-    let wildcard = name_of_any(cluster);
+    let wildcard = wildcard_node_name(cluster);
     let own = node.map_or_else(|| wildcard.clone(), |node| name_of(cluster, node));
     if names.contains(&own) || names.contains(&wildcard) {
         return Ok(());

@@ -23,7 +23,7 @@ pub fn name_of(cluster: &str, node: NodeId) -> String {
 }
 
 /// The DNS name in a certificate that any node of the cluster may use.
-pub fn name_of_any(cluster: &str) -> String {
+pub fn wildcard_node_name(cluster: &str) -> String {
     format!("*.{cluster}.tollgate")
 }
 
@@ -49,7 +49,7 @@ pub fn speaks_no_tls(error: &(dyn std::error::Error + 'static)) -> bool {
 
 /// Whether a DNS name from a certificate identifies a node of this cluster.
 fn is_node(name: &str, cluster: &str) -> bool {
-    if name == name_of_any(cluster) {
+    if name == wildcard_node_name(cluster) {
         return true;
     }
     let Some((id, _)) = name.strip_prefix("node-").and_then(|rest| rest.split_once('.')) else {

@@ -92,13 +92,13 @@ enum GrantType<'c> {
 impl CredentialConfig {
     /// Whether tenants get different credentials, if only because of a setting such as `subject = "{tenant}@example.com"`.
     pub fn varies_by_tenant(&self) -> bool {
-        self.secrets().any(SecretSource::is_by_tenant)
+        self.secrets().any(SecretSource::varies_by_tenant)
             || matches!(&self.source, Source::OAuth(oauth) if oauth.token_url.has_tenant_in_target())
     }
 
     /// Whether each tenant must supply a secret, in its own file or by being connected. An invented tenant then has no credential.
     pub fn needs_secret_from_tenant(&self) -> bool {
-        self.secrets().any(SecretSource::is_tenants_own)
+        self.secrets().any(SecretSource::needs_secret_per_tenant)
     }
 
     /// The sources of all secrets that the credential needs.
@@ -202,7 +202,7 @@ impl OAuthConfig {
             GrantType::RefreshToken(refresh_token) => {
                 let has_grant_per_tenant = self.token_url.has_tenant_in_host()
                     || self.token_url.has_tenant_in_target()
-                    || self.fields().any(|(_, source)| source.is_by_tenant());
+                    || self.fields().any(|(_, source)| source.varies_by_tenant());
                 (has_grant_per_tenant && is_shared(refresh_token)).then_some("refresh_token_file")
             }
             // The other grant types may share their secrets, as long as these go to one fixed host.
@@ -281,7 +281,7 @@ impl OAuthConfig {
 
 /// Whether any tenant can use this source without supplying a secret. That includes literal text that contains `{tenant}`.
 fn is_shared(source: &SecretSource) -> bool {
-    !source.is_tenants_own()
+    !source.needs_secret_per_tenant()
 }
 
 fn read_refresh_every<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<Duration> {

@@ -105,7 +105,7 @@ impl UpstreamConfig {
     /// Whether each tenant has its own secret for some purpose.
     pub(crate) fn has_secrets_by_tenant(&self) -> bool {
         self.credentials.iter().any(CredentialConfig::varies_by_tenant)
-            || self.webhook_secret.as_ref().is_some_and(SecretSource::is_by_tenant)
+            || self.webhook_secret.as_ref().is_some_and(SecretSource::varies_by_tenant)
     }
 
     /// The secrets of which each tenant has its own, with their names in the request that connects a tenant.
@@ -113,7 +113,7 @@ impl UpstreamConfig {
         self.credentials
             .iter()
             .flat_map(CredentialConfig::fields)
-            .filter(|(_, source)| source.is_tenants_own())
+            .filter(|(_, source)| source.needs_secret_per_tenant())
     }
 
     /// Whether the proxy adds its own vendor credentials to calls.

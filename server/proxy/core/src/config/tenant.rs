@@ -46,7 +46,7 @@ impl Tenant {
     /// per tenant. Otherwise the `configured` source applies, with the tenant's name filled in.
     pub(crate) fn source(&self, field: &str, configured: &SecretSource) -> SecretSource {
         match self.secrets.by_field.get(field) {
-            Some(secret) if configured.is_tenants_own() => {
+            Some(secret) if configured.needs_secret_per_tenant() => {
                 SecretSource::Given(field.to_owned(), Hidden(secret.clone()))
             }
             _ => configured.of(&self.name),

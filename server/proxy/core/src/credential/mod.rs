@@ -105,7 +105,7 @@ impl Credentials {
     /// Checks the secrets that all tenants share, such as an OAuth client secret, so that a mistake shows at startup.
     pub fn check_shared_parts(grants: &Grants, config: &UpstreamConfig) -> Result<(), String> {
         for credential in &config.credentials {
-            for source in credential.secrets().filter(|source| !source.is_by_tenant()) {
+            for source in credential.secrets().filter(|source| !source.varies_by_tenant()) {
                 match &credential.source {
                     Source::OAuth(oauth) if oauth.private_key.as_ref() == Some(source) => {
                         Secret::open_as(source, read_key)?

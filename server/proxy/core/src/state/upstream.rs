@@ -104,7 +104,7 @@ impl Upstream {
             Credentials::check_shared_parts(&context.grants, &config)?;
             None
         };
-        let webhook_secret = config.webhook_secret.as_ref().filter(|source| !source.is_by_tenant());
+        let webhook_secret = config.webhook_secret.as_ref().filter(|source| !source.varies_by_tenant());
         Ok(Upstream {
             prefix: config.prefix(),
             selector,

@@ -141,7 +141,7 @@ impl NamedTenant {
         for upstream in &self.upstreams {
             fields.extend(upstream.config.per_tenant_secrets().map(|(field, _)| field));
             has_webhook_secret |=
-                upstream.config.webhook_secret.as_ref().is_some_and(SecretSource::is_tenants_own);
+                upstream.config.webhook_secret.as_ref().is_some_and(SecretSource::needs_secret_per_tenant);
         }
         if has_webhook_secret {
             fields.push(WEBHOOK_SECRET.to_owned());

@@ -148,7 +148,7 @@ fn exact_vendor_quotas(history: &History, resource: &ResourceName) -> BTreeMap<P
             if let Command::Report(report) = step.command { report.permit } else { step.ended_permit() };
         let Some(permit) = reported.filter(|permit| permits.contains(permit)) else { continue };
         // The limiter may know only a part of the external use that older log versions have debited, so no later report is exact.
-        if step.log_version < LogVersion::USE_BY_OTHERS_FALLS {
+        if step.log_version < LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
             break;
         }
         let is_alone_and_prompt = call_in_flight.take().is_some_and(|(id, granted_at)| {

@@ -3,7 +3,7 @@
 //! reports must never reduce the limiter's remaining quota.
 //!
 //! If others share the account, the limiter must adopt the reported quota. It may ignore one report, but not two in a row.
-//! From `USE_BY_OTHERS_FALLS` on, its estimate of external use must also fall when a report shows less external use.
+//! From `EXTERNAL_USAGE_CAN_DECREASE` on, its estimate of external use must also fall when a report shows less external use.
 //!
 //! `docs/reference/guarantees.md` defines S13.
 

@@ -262,7 +262,7 @@ impl Model {
             }
             (Model::Sliding(model), LimitKind::SlidingWindow(window), _) => {
                 model.drop_expired_calls(window, now.cluster);
-                if log_version < LogVersion::OLD_TOLERANCE_COUNTS {
+                if log_version < LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE {
                     model.replace_tolerance(new.tolerance);
                 }
             }

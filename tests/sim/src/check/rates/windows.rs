@@ -142,7 +142,7 @@ impl SlidingWindowModel {
     }
 
     /// Applies a new tolerance to earlier grants, as the limiter did before
-    /// [`LogVersion::OLD_TOLERANCE_COUNTS`](tollgate_limiter::LogVersion::OLD_TOLERANCE_COUNTS).
+    /// [`LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE`](tollgate_limiter::LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE).
     pub(super) fn replace_tolerance(&mut self, tolerance: Nanos) {
         for call in &mut self.granted {
             call.tolerance = tolerance;

@@ -51,7 +51,7 @@ impl Limiter {
     /// Removes the request's endpoint if the log version predates endpoints, because some nodes of the cluster may not know that
     /// field yet.
     pub(crate) fn without_unsupported_fields<'a>(&self, acquire: &'a Acquire) -> Cow<'a, Acquire> {
-        if self.log_version >= LogVersion::REFUSALS_START_NARROW {
+        if self.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST {
             Cow::Borrowed(acquire)
         } else {
             acquire.without_endpoint()

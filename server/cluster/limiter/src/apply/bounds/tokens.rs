@@ -31,7 +31,7 @@ fn fleet(limits: &[(&str, Scope, LimitKind)]) -> Fleet {
 /// A request with this token. Each `number` gives another consumer and request id.
 fn request(token: TokenId, resource: &str, number: usize) -> Acquire {
     let Command::Acquire(acquire) = acquire(resource, &format!("c{number}")) else { unreachable!() };
-    let request_id = Some(RequestId::new(&number.to_string()).unwrap().of_token(token));
+    let request_id = Some(RequestId::new(&number.to_string()).unwrap().of_team(token));
     Acquire { team: Some(token), request_id, ..Arc::unwrap_or_clone(acquire) }
 }
 

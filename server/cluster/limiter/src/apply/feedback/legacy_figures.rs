@@ -1,4 +1,4 @@
-//! Replays the vendor's remaining quotas in log entries from before [`LogVersion::USE_BY_OTHERS_FALLS`]. Those versions debit
+//! Replays the vendor's remaining quotas in log entries from before [`LogVersion::EXTERNAL_USAGE_CAN_DECREASE`]. Those versions debit
 //! the use by programs outside Tollgate, but never refund it. `use_by_others.rs` handles newer entries.
 
 use crate::{
@@ -24,7 +24,7 @@ pub(super) fn debit(
     let Some(counter) = counters.get_mut(scope_value) else { return };
 
     let trusted_max = percent_of(limit.kind.amount(), definition.feedback.trusted_percent);
-    let second_figure_confirms = log_version >= LogVersion::REMAINING_IS_OF_THE_CALL
+    let second_figure_confirms = log_version >= LogVersion::REMAINING_QUOTA_COMPARED_AT_GRANT
         && trusted_max > 0
         && !crate::seeded_bug!("confirmed-use-is-doubted");
     let by_others = limit_state.reported.add_summed_use(

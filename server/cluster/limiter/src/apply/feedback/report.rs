@@ -91,8 +91,11 @@ impl Limiter {
         let newest_permit = PermitId(self.permits_granted);
         let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
         let no_endpoint = Label::default();
-        let endpoint =
-            if log_version >= LogVersion::REFUSALS_START_NARROW { &report.endpoint } else { &no_endpoint };
+        let endpoint = if log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST {
+            &report.endpoint
+        } else {
+            &no_endpoint
+        };
         let caller = call_labels(report, stored_permit, released.as_ref(), &key, endpoint);
         // Use the cost of a single call, because one permit may cover many calls.
         let cost = operations::cost_of(&state.effective, caller.operation);
@@ -149,7 +152,7 @@ impl Limiter {
 
     /// Corrects the debits of the report's permit, if it is still held, to the amounts that the vendor has stated.
     fn settle_running_call(&mut self, report: &Report) {
-        if report.answer.amounts.is_empty() || self.log_version < LogVersion::STATED_COSTS_SETTLE {
+        if report.answer.amounts.is_empty() || self.log_version < LogVersion::VENDOR_COSTS_CORRECT_DEBITS {
             return;
         }
         let Some(id) = report.permit else { return };

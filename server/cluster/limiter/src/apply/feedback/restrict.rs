@@ -86,13 +86,14 @@ impl Limiter {
         for key in candidates(&state.effective, acquire) {
             let call = CallLabels::from_request(acquire, key).scope_with_endpoint();
             let mut pauses = state.restrictions.pauses(&call, now);
-            let has_long_been_broken =
-                pauses.any(|pause| pause.is_broken && now.since(pause.began) >= ProbedPause::BROKEN_WAIT);
+            let has_long_been_broken = pauses.any(|pause| {
+                pause.is_broken && now.since(pause.began) >= ProbedPause::BROKEN_ENDPOINT_WAIT_MAX
+            });
             if !has_long_been_broken {
                 return None;
             }
         }
-        Some(ProbedPause::BROKEN_WAIT)
+        Some(ProbedPause::BROKEN_ENDPOINT_WAIT_MAX)
     }
 }
 

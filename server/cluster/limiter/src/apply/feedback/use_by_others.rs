@@ -182,7 +182,7 @@ pub(crate) fn longest_block(
         answer.limits.iter().any(|reported| reported.limit == *name && reported.remaining.is_some());
     let tracks_use_by_others = (has_figure && feedback.trusted_percent > 0)
         || state.limits[limit_index].by_others.contains(scope_value);
-    if tracks_use_by_others && call.log_version >= LogVersion::USE_BY_OTHERS_FALLS {
+    if tracks_use_by_others && call.log_version >= LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
         return feedback.longest_wait.min(PROBE_INTERVAL);
     }
     feedback.longest_wait
@@ -206,7 +206,7 @@ impl Limiter {
     /// Converts the use by others that log versions before 6 stored as a plain sum, so that it can be refunded. Runs after an
     /// upgrade or a restore.
     pub(crate) fn adopt_use_by_others(&mut self) {
-        if self.log_version < LogVersion::USE_BY_OTHERS_FALLS {
+        if self.log_version < LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
             return;
         }
         let affected = self.resources.iter().filter(|state| state.has_summed_use_by_others());

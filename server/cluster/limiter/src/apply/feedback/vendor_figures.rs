@@ -51,7 +51,7 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
         let operation = call.caller.operation;
         let is_for_other_operation =
             !operation.is_empty() && !applies(&state.effective.limits[limit_index].operations, operation);
-        if is_for_other_operation && call.log_version >= LogVersion::FIGURES_ARE_OF_THE_OPERATION {
+        if is_for_other_operation && call.log_version >= LogVersion::VENDOR_FIGURES_PER_OPERATION {
             continue;
         }
 
@@ -74,7 +74,7 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
 
 /// The account and the LLM model that the figures of a response describe. `None` under log versions that do not track them.
 fn figure_source(call: &ReportedCall, answer: &VendorAnswer, scope: Scope) -> Option<FigureSource> {
-    if call.log_version < LogVersion::NEWER_FIGURES_REPLACE_OLDER {
+    if call.log_version < LogVersion::LIMITS_FOLLOW_LATEST_VENDOR_REPORT {
         return None;
     }
     let account = match call.caller.scope_value(scope) {
@@ -166,7 +166,7 @@ fn apply_remaining(
     let Some(expected) = expected_remaining(counter, params, permit, log_version, now) else { return };
     let undebited_use = u64::try_from(expected).unwrap_or(0).saturating_sub(remaining);
 
-    if log_version >= LogVersion::USE_BY_OTHERS_FALLS {
+    if log_version >= LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
         let figure = Figure { limit_index, scope_value: &scope_value, id, permit, remaining, undebited_use };
         use_by_others::apply_figure(state, &figure, now);
     } else {
@@ -194,7 +194,9 @@ fn expected_remaining(
 
     // Use the amount that was left for this call, because the counter may have refilled since the vendor computed its figure.
     // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
-    if log_version >= LogVersion::REMAINING_IS_OF_THE_CALL && !crate::seeded_bug!("remaining-is-of-now") {
+    if log_version >= LogVersion::REMAINING_QUOTA_COMPARED_AT_GRANT
+        && !crate::seeded_bug!("remaining-is-of-now")
+    {
         counter.available_to(params, granted_at, now)
     } else {
         Some(counter.available(params, now))
@@ -210,7 +212,7 @@ fn max_comparable_age(kind: &LimitKind, log_version: LogVersion) -> Option<Nanos
     let period = kind.period()?;
     let refill_time = kind.full_refill_time()?;
     let time_scale =
-        if log_version >= LogVersion::STATED_COSTS_SETTLE { period.max(refill_time) } else { period };
+        if log_version >= LogVersion::VENDOR_COSTS_CORRECT_DEBITS { period.max(refill_time) } else { period };
     Some(Nanos(time_scale.0 / 4))
 }
 

@@ -35,7 +35,7 @@ pub(in crate::apply) fn record_served(
     log_version: LogVersion,
     now: Stamp,
 ) {
-    if log_version < LogVersion::SLOTS_ADAPT || permit.holds.is_empty() {
+    if log_version < LogVersion::REFUSALS_REDUCE_SLOTS || permit.holds.is_empty() {
         return;
     }
     state.durations.record_success(
@@ -70,7 +70,7 @@ pub(in crate::apply) fn record_refusal(
     else {
         return false;
     };
-    if call.log_version < LogVersion::SLOTS_ADAPT || !is_new_refusal {
+    if call.log_version < LogVersion::REFUSALS_REDUCE_SLOTS || !is_new_refusal {
         return false;
     }
     // The slots of unanswered calls may have been freed too soon. If so, this keeps such slots for longer.

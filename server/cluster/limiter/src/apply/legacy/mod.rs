@@ -75,7 +75,7 @@ fn record_and_classify_outcome(
     last_granted: PermitId,
     now: ClusterTime,
 ) -> CallOutcome {
-    if call.log_version < LogVersion::SHED_LOAD_IS_REFUSED {
+    if call.log_version < LogVersion::INTERMITTENT_503_IS_THROTTLING {
         return call.outcome;
     }
     let is_bare_503 = answer.is_some_and(|answer| answer.status == 503 && answer.wait.is_none());

@@ -117,7 +117,7 @@ pub(in crate::apply) fn apply(
 /// Drops the names of exhausted limits from a vendor's response that is about one LLM model. Those limits still have room for
 /// other models, so they must not decide which calls wait.
 fn without_limits_of_model<'a>(call: &ReportedCall, answer: &'a VendorAnswer) -> Cow<'a, VendorAnswer> {
-    let is_of_model = call.log_version >= LogVersion::REFUSALS_START_NARROW
+    let is_of_model = call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
         && answer.is_per_model
         && !answer.exhausted.is_empty()
         && !call.caller.operation_or_endpoint().is_empty();
@@ -130,7 +130,7 @@ fn without_limits_of_model<'a>(call: &ReportedCall, answer: &'a VendorAnswer) ->
 /// The group of calls that must wait. `None` if the response concerns the whole key, or is no refusal.
 fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnswer) -> Option<RefusalScope> {
     // If a server error comes with a retry time, assume at first that only the failed operation or endpoint must wait.
-    if call.log_version >= LogVersion::REFUSALS_START_NARROW
+    if call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
         && call.outcome == CallOutcome::ServerError
         && answer.wait.is_some()
     {
@@ -140,7 +140,9 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
         };
         return calls.is_narrow().then_some(RefusalScope { calls, is_inferred: true, may_widen: true });
     }
-    if call.log_version < LogVersion::REFUSALS_HAVE_A_SCOPE || call.outcome != CallOutcome::Throttled {
+    if call.log_version < LogVersion::REFUSALS_DELAY_ONLY_SIMILAR_CALLS
+        || call.outcome != CallOutcome::Throttled
+    {
         return None;
     }
     let definition = &state.effective;
@@ -172,10 +174,10 @@ fn refusal_scope(state: &ResourceState, call: &ReportedCall, answer: &VendorAnsw
     // If nothing identifies a group, guess that only this operation or endpoint is refused.
     let may_concern_one_operation =
         labels.contains(&CallLabel::Operation) || stated_labels.is_none() && !calls.is_narrow();
-    let is_inferred = call.log_version >= LogVersion::REFUSALS_START_NARROW
+    let is_inferred = call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
         && may_concern_one_operation
         && !calls.is_narrow();
-    if may_concern_one_operation && call.log_version >= LogVersion::REFUSALS_START_NARROW {
+    if may_concern_one_operation && call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST {
         calls.operation = call.caller.operation_or_endpoint().clone();
     }
     (calls.is_narrow() && !crate::seeded_bug!("refusal-holds-all")).then_some(RefusalScope {
@@ -206,7 +208,7 @@ fn pause_group(
     // A pace of the whole key shows that the vendor's limit covers all of its calls, so this refusal is evidence for that pace.
     let is_of_key = *may_widen
         && refusal.wait == RefusalWait::Unstated
-        && call.log_version >= LogVersion::PACES_PROBE
+        && call.log_version >= LogVersion::SLOWDOWNS_TRY_HIGHER_RATES
         && conditions.is_backing_off(call.key, now.cluster);
     let wait_of_other_groups = wait_of_other_groups.or(is_of_key.then_some(Nanos::ZERO));
     let rates = normal_rates(definition, call, calls);

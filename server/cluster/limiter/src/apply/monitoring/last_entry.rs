@@ -138,7 +138,7 @@ pub(crate) fn released_call(
     // because the limiter can take `NotSent` as a sign that workers are too slow.
     let is_unused = outcome == CallOutcome::Unknown
         && release.cost == Some(0)
-        && log_version >= LogVersion::UNUSED_PERMITS_ARE_NO_CALLS;
+        && log_version >= LogVersion::HISTORY_OMITS_UNUSED_PERMITS;
     let was_sent = outcome != CallOutcome::NotSent && !is_unused;
     let actual_cost = if was_sent { debited_cost(state, permit) } else { 0 };
     let cost_change = actual_cost.cast_signed() - cost_at_grant.cast_signed();

@@ -99,7 +99,7 @@ fn is_too_old_to_use(state: &ResourceState, permit: &Permit, now: Stamp) -> bool
 
 /// Raises the resource's lateness score, after a client has returned a permit that was too old to use.
 fn note_late_return(state: &mut ResourceState, log_version: LogVersion, now: Stamp) {
-    if log_version >= LogVersion::LATENESS_FOLLOWS_RETURNS {
+    if log_version >= LogVersion::LATE_CALLS_ESTIMATED_PER_STALE_PERMIT {
         let earlier_score = if has_recent_late_return(state, now) { state.late_calls } else { 0 };
         state.late_calls = earlier_score.saturating_add(SCORE_PER_LATE_RETURN);
     }
@@ -168,7 +168,8 @@ fn arrived_by(
 fn are_clients_late(state: &ResourceState, log_version: LogVersion, now: Stamp) -> bool {
     // Before log version 6, a single recent return of an old permit made all calls count as late.
     has_recent_late_return(state, now)
-        && (log_version < LogVersion::LATENESS_FOLLOWS_RETURNS || state.late_calls > SCORE_PER_LATE_RETURN)
+        && (log_version < LogVersion::LATE_CALLS_ESTIMATED_PER_STALE_PERMIT
+            || state.late_calls > SCORE_PER_LATE_RETURN)
 }
 
 fn has_recent_late_return(state: &ResourceState, now: Stamp) -> bool {

@@ -126,7 +126,7 @@ fn note_unserved_call(
     permit: &Permit,
     now: Stamp,
 ) {
-    if call.outcome == CallOutcome::NotSent && call.log_version >= LogVersion::UNSENT_CALLS_HAVE_NO_RATE {
+    if call.outcome == CallOutcome::NotSent && call.log_version >= LogVersion::THROUGHPUT_OMITS_UNSENT_CALLS {
         remove_from_rates(state, call, permit, now.cluster);
     }
     // Remember a refusal or failure, so that a later report of it is recognised as a duplicate.

@@ -31,14 +31,14 @@ impl<'a> VendorCosts<'a> {
         let is_billed = match release.outcome {
             CallOutcome::Ok => true,
             CallOutcome::ClientError | CallOutcome::Throttled => {
-                log_version >= LogVersion::STATED_COSTS_SETTLE
+                log_version >= LogVersion::VENDOR_COSTS_CORRECT_DEBITS
             }
             _ => false,
         };
         let answer = if is_billed { release.answer.as_deref() } else { None };
         let cost = answer.and_then(|answer| answer.cost);
         // Older log versions read only the plain cost, and never refund.
-        if log_version < LogVersion::STATED_COSTS_SETTLE {
+        if log_version < LogVersion::VENDOR_COSTS_CORRECT_DEBITS {
             return VendorCosts { cost, refundable_limit: None, answer_for_dimensions: None };
         }
         // The limit with the longest period probably counts billed credits. Shorter limits probably count requests, which

@@ -154,7 +154,7 @@ pub(super) fn acquire() -> impl Strategy<Value = Acquire> + Clone {
                 lease,
                 endpoint,
                 request_id: match team {
-                    Some(team) => request_id.map(|id| id.of_token(team)),
+                    Some(team) => request_id.map(|id| id.of_team(team)),
                     None => request_id,
                 },
                 team,

@@ -49,7 +49,7 @@ fn build_command(tenant: TokenId, permits: &[PermitId], action: &Action) -> Opti
             resource: tenant_resource_name(tenant),
             alternatives: vec![],
             // Both tenants use the same request ids.
-            request_id: acquire.request_id.clone().map(|id| id.of_token(tenant)),
+            request_id: acquire.request_id.clone().map(|id| id.of_team(tenant)),
             team: Some(tenant),
             ..Acquire::clone(acquire)
         }),

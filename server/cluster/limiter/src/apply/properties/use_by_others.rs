@@ -154,7 +154,7 @@ proptest! {
                     apply(&mut limiter, stamp, &command).unwrap();
                     apply(&mut reference, stamp, &command).unwrap();
                 }
-                Step::UpgradeLogVersion => limiter.raise_log_version(LogVersion::USE_BY_OTHERS_FALLS),
+                Step::UpgradeLogVersion => limiter.raise_log_version(LogVersion::EXTERNAL_USAGE_CAN_DECREASE),
             }
 
             // Stop before a window that opens with its first request can end. Use by others can keep that window open, so the

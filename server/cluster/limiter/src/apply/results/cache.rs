@@ -84,7 +84,7 @@ impl Limiter {
         let invalidated = self.invalidate_prefixes(report);
 
         // Before log version 5, the reply contains no cache versions.
-        if self.log_version < LogVersion::WRITES_LEARN_VERSIONS {
+        if self.log_version < LogVersion::WRITE_REPORTS_RETURN_CACHE_VERSIONS {
             return Ok(CommandOutcome::Invalidated(invalidated));
         }
         let after = self.oldest_valid_version(resource, &hashes);

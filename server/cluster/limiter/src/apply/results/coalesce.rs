@@ -177,7 +177,7 @@ pub(crate) fn check_result(
 ) -> Result<(), Violation> {
     let Some(result) = &release.result else { return Ok(()) };
     let lasts_a_month = log_version >= LogVersion::RESULTS_LAST_A_MONTH;
-    let max_ttl = if lasts_a_month { CallResult::TTL_MAX } else { CallResult::TTL_MAX_AT_FIRST };
+    let max_ttl = if lasts_a_month { CallResult::TTL_MAX } else { CallResult::LEGACY_TTL_MAX };
     let min_ttl = CallResult::TTL_MIN;
     if permit.coalesce_key.is_none() {
         return Err(Violation::new("result", "is for permits whose request named a coalesce_key"));

@@ -65,7 +65,7 @@ struct ActualRun {
 /// Makes the step's calls one by one, each as early as the limiter allows.
 fn execute_calls(mut limiter: Limiter, start: Stamp, step: &WorkStep) -> ActualRun {
     let consumer = Label::new("crm").unwrap();
-    let command = Command::from(estimate::acquire(step, &consumer, Label::default()));
+    let command = Command::from(estimate::single_request(step, &consumer, Label::default()));
     let mut now = start;
     let mut bottlenecks = BTreeSet::new();
     let mut is_blocked_again = false;
@@ -90,7 +90,7 @@ fn limiter_after_calls(resource: Resource, earlier_calls: u64, idle_time: Nanos)
     let mut stamp = parse_stamp("2026-03-28T21:30:00Z");
     let mut limiter = limiter_with(stamp, [resource]);
     let consumer = Label::new("other").unwrap();
-    let command = Command::from(estimate::acquire(&single_call(), &consumer, Label::default()));
+    let command = Command::from(estimate::single_request(&single_call(), &consumer, Label::default()));
     for _ in 0..earlier_calls {
         try_call(&mut limiter, stamp, &command);
         stamp = stamp.after(Nanos::from_millis(7));

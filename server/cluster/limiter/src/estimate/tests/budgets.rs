@@ -118,7 +118,8 @@ fn an_estimate_is_unchanged_when_another_budget_uses_only_its_reserved_slots() {
     // Lets `sales` take more slots, then estimates 8 calls of a second each. `sales` has a reserve of 2 slots.
     let mut duration_after_sales_takes = |more_slots: usize| {
         for _ in 0..more_slots {
-            let call = estimate::acquire(&single_call(), &Label::new("sales").unwrap(), Label::default());
+            let call =
+                estimate::single_request(&single_call(), &Label::new("sales").unwrap(), Label::default());
             apply(&mut limiter, stamp, Command::from(call));
         }
         estimate(&limiter, stamp, vec![calls(8)]).steps.remove(0).duration

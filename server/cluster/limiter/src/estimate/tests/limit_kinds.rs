@@ -51,7 +51,8 @@ fn work_waits_for_an_empty_bucket_to_refill() {
     let stamp = Stamp::default();
     let mut limiter = limiter_with_limit(stamp, token_bucket(100, 10, seconds(1)));
     let step = single_call();
-    let drain_bucket = Acquire { cost: 100, ..estimate::acquire(&step, &Label::default(), Label::default()) };
+    let drain_bucket =
+        Acquire { cost: 100, ..estimate::single_request(&step, &Label::default(), Label::default()) };
     apply(&mut limiter, stamp, Command::from(drain_bucket));
     let step = estimate(&limiter, stamp, vec![calls(600)]).steps.remove(0);
     assert_eq!(step.duration, Some(seconds(60)));
@@ -124,7 +125,7 @@ fn work_waits_for_the_leases_of_other_clients_to_end() {
     let stamp = Stamp::default();
     let mut limiter = limiter_with_limit(stamp, concurrency_limit(3));
     for _ in 0..3 {
-        let acquire = estimate::acquire(&single_call(), &Label::default(), Label::default());
+        let acquire = estimate::single_request(&single_call(), &Label::default(), Label::default());
         apply(&mut limiter, stamp, Command::from(acquire));
     }
 

@@ -90,7 +90,7 @@ fn an_estimate_includes_the_vendors_retry_after_and_the_slow_restart_after_it() 
     let mut now = stamp;
     let mut granted = 0;
     while granted < 40 {
-        let call = estimate::acquire(&step, &Label::default(), Label::default());
+        let call = estimate::single_request(&step, &Label::default(), Label::default());
         match apply(&mut limiter, now, Command::from(call)) {
             CommandOutcome::Denied(denial) => now = now.after(denial.retry_after.unwrap()),
             _ => granted += 1,

@@ -111,7 +111,7 @@ fn a_per_subject_limit_is_multiplied_by_the_number_of_subjects() {
 
     // The estimate assumes unused mailboxes, even if another mailbox is exhausted.
     let mut limiter = limiter_with_mailbox_limit(minute());
-    let used = estimate::acquire(&mailbox_reads(), &Label::default(), Label::new("any").unwrap());
+    let used = estimate::single_request(&mailbox_reads(), &Label::default(), Label::new("any").unwrap());
     apply(&mut limiter, stamp, Command::from(Acquire { cost: 6_000, ..used }));
     let estimated = estimate(&limiter, stamp, vec![mailbox_reads()]);
     assert_eq!(estimated.steps[0].first_call_after, Some(Nanos::ZERO));

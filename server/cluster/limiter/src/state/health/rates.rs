@@ -58,7 +58,7 @@ impl<'a> Rates<'a> {
 /// half the full rate, so it costs at most a quarter of the throughput that the pause itself cost.
 pub(super) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVersion) -> Nanos {
     // Before log version 4, the rise took the full configured time even after a short pause.
-    if version >= LogVersion::PACES_FOLLOW_ACCEPTED_RATE {
+    if version >= LogVersion::SLOWDOWN_TO_ACCEPTED_RATE {
         rules.ramp.min(Nanos(pause.0 / 2))
     } else {
         rules.ramp

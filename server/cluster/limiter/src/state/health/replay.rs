@@ -29,7 +29,9 @@ const UNORDERED_REFUSALS_APART: Nanos = Nanos::from_secs(1);
 impl Conditions {
     /// Records the outcome for the call's operation or endpoint, under the log versions that track them here.
     pub(super) fn track_failing_action(&mut self, call: EndedCall, version: LogVersion) {
-        if (LogVersion::ONE_ACTION_IS_NO_OUTAGE..LogVersion::CONTROLLER_RESTRICTS).contains(&version) {
+        if (LogVersion::CIRCUIT_TOLERATES_ONE_FAILING_ENDPOINT..LogVersion::CONTROLLER_RESTRICTS)
+            .contains(&version)
+        {
             self.failing_actions.note(call.action, call.outcome, call.is_retry);
         }
     }
@@ -71,7 +73,7 @@ impl Conditions {
     ) -> Option<ClusterTime> {
         let condition = self.condition_mut(key);
         let rates = Rates::of_key(resource, key, version);
-        if version >= LogVersion::PACES_FOLLOW_ACCEPTED_RATE {
+        if version >= LogVersion::SLOWDOWN_TO_ACCEPTED_RATE {
             return condition.back_off(rates, refusal, last_granted_and_now);
         }
         let has_retry_time = refusal.wait != RefusalWait::Unstated;
@@ -108,7 +110,7 @@ impl Condition {
         version: LogVersion,
         now: ClusterTime,
     ) {
-        if (LogVersion::PACES_FOLLOW_ACCEPTED_RATE..LogVersion::CONTROLLER_RESTRICTS).contains(&version) {
+        if (LogVersion::SLOWDOWN_TO_ACCEPTED_RATE..LogVersion::CONTROLLER_RESTRICTS).contains(&version) {
             self.load.record_grant(cost, window, now);
         }
         if let Some(backoff) = &mut self.backoff {
@@ -119,7 +121,7 @@ impl Condition {
         }
     }
 
-    /// Handles a vendor's refusal in the way that log versions before [`LogVersion::PACES_FOLLOW_ACCEPTED_RATE`] did. Halves the
+    /// Handles a vendor's refusal in the way that log versions before [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`] did. Halves the
     /// rate of grants if the vendor gave no retry time, or if it also refused a call within the last `pace_recovery`.
     ///
     /// Returns `false` if the refusal is ignored because its permit was granted before the last refusal that counted.

@@ -31,7 +31,7 @@ impl Throughput {
         *self = self.advanced_to(now);
         // Record when traffic starts, for `rate_since_traffic_began`. Log version 1 did not, and its entries must replay
         // unchanged.
-        if version >= LogVersion::YOUNG_LOADS_ARE_MEASURED
+        if version >= LogVersion::RATE_MEASURED_SINCE_TRAFFIC_START
             && self.granted == 0
             && self.granted_previously == 0
         {

@@ -32,7 +32,7 @@ const WIDENS_WITHIN: Nanos = Nanos::from_secs(10);
 const DESCRIBED_MAX: usize = 32;
 
 /// The bounds of the exponential backoff after a refusal without a retry time. Used only before
-/// [`LogVersion::PACES_FOLLOW_ACCEPTED_RATE`].
+/// [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`].
 const SHORTEST_WAIT: Nanos = Nanos::from_secs(1);
 const LONGEST_WAIT: Nanos = Nanos::from_secs(64);
 
@@ -126,7 +126,7 @@ impl RefusedScopes {
             let condition = Condition { load: conditions.load(&calls.key), ..Condition::default() };
             RefusedScope { condition, is_inferred, ..RefusedScope::default() }
         });
-        let wait = match rates.version >= LogVersion::PACES_FOLLOW_ACCEPTED_RATE {
+        let wait = match rates.version >= LogVersion::SLOWDOWN_TO_ACCEPTED_RATE {
             true => refused.back_off(rates, refusal, (last_granted, now)),
             false => refused.halve(rates, refusal, (last_granted, now)),
         };
@@ -341,7 +341,7 @@ impl RefusedScope {
         }
     }
 
-    /// Handles a vendor's refusal in the way that log versions before [`LogVersion::PACES_FOLLOW_ACCEPTED_RATE`] did. Returns how
+    /// Handles a vendor's refusal in the way that log versions before [`LogVersion::SLOWDOWN_TO_ACCEPTED_RATE`] did. Returns how
     /// long this group of calls must wait.
     fn halve(
         &mut self,

@@ -298,13 +298,13 @@ mod tests {
         let mut ids = RequestIds::default();
         let now = ClusterTime(5);
         let quota = 3;
-        let id_of_token = |token, number| id(number).of_token(TokenId(token));
-        ids.insert(id_of_token(1, 1), granted(1, now), quota, now);
+        let id_of_team = |token, number| id(number).of_team(TokenId(token));
+        ids.insert(id_of_team(1, 1), granted(1, now), quota, now);
         for number in 2..=10 {
-            ids.insert(id_of_token(2, number), granted(number, now), quota, now);
+            ids.insert(id_of_team(2, number), granted(number, now), quota, now);
         }
         let kept_of_token = |token| {
-            (1..=10).filter(|number| ids.get(&id_of_token(token, *number), now).is_some()).collect::<Vec<_>>()
+            (1..=10).filter(|number| ids.get(&id_of_team(token, *number), now).is_some()).collect::<Vec<_>>()
         };
         assert_eq!(kept_of_token(1), vec![1]);
         assert_eq!(kept_of_token(2), vec![8, 9, 10]);

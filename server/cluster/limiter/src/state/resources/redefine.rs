@@ -29,9 +29,9 @@ impl ResourceState {
         // Take the use by programs outside Tollgate out of the counters during the edit, so that it stays refundable.
         let by_others = self.set_aside_use_by_others(&definition, now);
         let old_uses = self.past_uses();
-        let predecessors = self.written_definition().counterparts(&definition);
+        let predecessors = self.written_definition().compatible_predecessors(&definition);
         self.redefine(definition, generation, permits, version, now);
-        if version >= LogVersion::NO_EDIT_REFILLS {
+        if version >= LogVersion::EDITS_PRESERVE_USAGE {
             self.inherit_usage(old_uses, &predecessors, version, now);
         }
         self.restore_use_by_others(by_others, now);
@@ -65,8 +65,8 @@ impl ResourceState {
     /// For each limit of `definition`, the position of its predecessor. The oldest log versions match limits only by name. Later
     /// versions also follow renames, and the newest also match concurrency limits that count the same calls.
     fn match_limits(&self, definition: &Resource, version: LogVersion) -> Vec<Option<usize>> {
-        if version >= LogVersion::NO_EDIT_REFILLS {
-            self.written_definition().counterparts(definition)
+        if version >= LogVersion::EDITS_PRESERVE_USAGE {
+            self.written_definition().compatible_predecessors(definition)
         } else if version >= LogVersion::RENAMED_LIMITS_KEEP_THEIR_STATE {
             self.written_definition().predecessors(definition)
         } else {
@@ -115,7 +115,7 @@ impl ResourceState {
         self.install_definition(effective, predecessors, now);
         // Allow for permits that were granted under a longer tolerance. `seeded_bug!` is false unless a test enables this
         // deliberate bug, which skips this step as log version 1 does.
-        if version >= LogVersion::OLD_TOLERANCE_COUNTS
+        if version >= LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE
             && !crate::seeded_bug!("lower-tolerance-counts-for-all")
         {
             self.count_longer(old_tolerance.saturating_sub(self.effective.dispatch_tolerance));

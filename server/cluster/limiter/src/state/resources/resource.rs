@@ -192,7 +192,7 @@ impl ResourceState {
         let is_affected = |other: &Label| all_keys || other == key;
         let closed = self.conditions.forget(&self.effective.name, is_affected, last_granted, now.cluster);
         // Clear the paused or slowed groups of calls, in each table that exists under this log version.
-        if version >= LogVersion::REFUSALS_HAVE_A_SCOPE {
+        if version >= LogVersion::REFUSALS_DELAY_ONLY_SIMILAR_CALLS {
             self.legacy_refused.forget(key, is_affected, last_granted);
         }
         if version >= LogVersion::CONTROLLER_RESTRICTS {

@@ -93,7 +93,7 @@ impl ResourceState {
                 let counter = counters.get_or_insert(value, || RateCounter::fresh(params, now));
                 // An ordinary debit would start a first-request window now, although the start of the vendor's window is unknown.
                 // `debit_carried` avoids that. Log versions before 5 always made an ordinary debit.
-                if version >= LogVersion::NO_EDIT_REFILLS && counted == 0 {
+                if version >= LogVersion::EDITS_PRESERVE_USAGE && counted == 0 {
                     counter.debit_carried(params, missing, now);
                 } else {
                     counter.debit(params, missing, now);

@@ -52,7 +52,7 @@ impl ResourceState {
 
     /// For each limit of `definition`, the position of the old limit whose counters it inherits.
     fn predecessors_for_take_over(&self, definition: &Resource, now: Stamp) -> Vec<Option<usize>> {
-        let mut predecessors = self.written_definition().counterparts(definition);
+        let mut predecessors = self.written_definition().compatible_predecessors(definition);
         // If the resource is unused, give its changed limits new counters, so that it equals an instance that is created later.
         // With inherited counters, an enlarged token bucket would not start full.
         if !self.has_permits() && self.in_use_for(now).is_zero() {

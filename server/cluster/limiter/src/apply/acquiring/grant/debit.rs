@@ -91,12 +91,13 @@ fn set_arrival_expectations(
     log_version: LogVersion,
 ) {
     // These two steps concern windows that open with their first call. Allow for that call never reaching the vendor.
-    if log_version >= LogVersion::CALLS_MAY_NOT_ARRIVE && !crate::seeded_bug!("first-call-counts-as-arrived")
+    if log_version >= LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST
+        && !crate::seeded_bug!("first-call-counts-as-arrived")
     {
         counter.expect_report(debit);
     }
     // Assume that the call has arrived, unless the client reports otherwise.
-    if log_version >= LogVersion::UNREPORTED_CALLS_ARRIVE {
+    if log_version >= LogVersion::WINDOW_OPENING_CALL_PRESUMED_ARRIVED {
         counter.presume_arrival(params, debit);
     }
     if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {

@@ -91,7 +91,7 @@ impl NewPermit {
             reported: false,
             team: acquire.team,
             endpoint: acquire.endpoint.clone(),
-            chose_key: log_version >= LogVersion::REJECTED_KEYS_REST && acquire.key != *key,
+            chose_key: log_version >= LogVersion::REJECTED_KEYS_LEAVE_ROTATION && acquire.key != *key,
             call_id: None,
             is_unanswered: false,
             silent_since: None,

@@ -248,9 +248,10 @@ impl Pacer {
         self.start_pace_at(self.paused_until, rates, cost)
     }
 
-    /// The estimate's level, raised to the resource's floor if that is set above `FeedbackRules::PACE_FLOOR`.
+    /// The estimate's level, raised to the resource's floor if that is set above `FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT`.
     fn level(&self, rates: Rates) -> u64 {
-        let floor = Some(rates.rules.pace_floor_percent).filter(|floor| *floor > FeedbackRules::PACE_FLOOR);
+        let floor = Some(rates.rules.pace_floor_percent)
+            .filter(|floor| *floor > FeedbackRules::PACE_FLOOR_PERCENT_DEFAULT);
         let floor = floor.zip(rates.by_limits).map_or(1, |(floor, full)| share(full, floor));
         self.estimate.level().max(floor)
     }

@@ -75,7 +75,7 @@ impl Condition {
         refusal: Refusal,
         (last_granted, now): (PermitId, ClusterTime),
     ) -> Option<ClusterTime> {
-        if rates.version < LogVersion::PACES_PROBE {
+        if rates.version < LogVersion::SLOWDOWNS_TRY_HIGHER_RATES {
             return self.back_off_as_in_version_4(rates, refusal, (last_granted, now));
         }
         self.refused = Some(now);
