@@ -177,15 +177,6 @@ fn problems(route: &Route) -> Vec<(&'static str, String)> {
     if route.records.is_empty() && !route.records_unless.is_empty() {
         problems.push(("record_unless", "needs `record`".to_owned()));
     }
-    // A capture that only some of the paths have is allowed here: it excludes the calls to those paths.
-    for variable in &route.records_unless {
-        if let Variable::Path(name) = variable
-            && !route.paths.iter().any(|path| path.has_capture(name))
-        {
-            let hint = format!("for a query parameter, write {{query.{name}}}");
-            problems.push(("record_unless", format!("no path captures {variable}; {hint}")));
-        }
-    }
     for (key, variable) in variables(route) {
         let Variable::Path(name) = variable else { continue };
         for path in route.paths.iter().filter(|path| !path.has_capture(name)) {
@@ -219,7 +210,7 @@ fn unbounded_operation(route: &Route) -> Option<String> {
     Some(format!("callers could invent operations: list the values with {hint}"))
 }
 
-/// The variables that must be available on every path of a route, each with the TOML key that uses it.
+/// The variables that a route reads from a call, each with the TOML key that uses it.
 fn variables(route: &Route) -> Vec<(&'static str, &Variable)> {
     let mut variables = Vec::new();
     for variable in route.subjects.iter().filter_map(Template::variable) {

@@ -124,17 +124,6 @@ fn the_error_for_an_invalid_route_names_the_toml_key() {
 }
 
 #[test]
-fn record_unless_needs_its_capture_in_at_least_one_path() {
-    let route = "path = ['/a/{id}', '/a/{field}/{id}']\nrecord = '{id}'";
-    let error = example_with_route(&format!("{route}\nrecord_unless = '{{fields}}'")).map(drop).unwrap_err();
-    assert!(error.contains("record_unless: no path captures {fields}"), "{error}");
-
-    let routes = example_with_route(&format!("{route}\nrecord_unless = '{{field}}'")).unwrap().routes;
-    assert!(match_route(&routes, "GET /a/42").records(None).is_some());
-    assert!(match_route(&routes, "GET /a/number/42").records(None).is_none());
-}
-
-#[test]
 fn only_a_plain_http_or_https_url_is_accepted_as_an_origin() {
     let parse = |text: &str| text.parse::<Origin>().map(|origin| origin.to_string());
     assert_eq!(parse("HTTPS://Api.Example.com/").unwrap(), "https://api.example.com");
