@@ -117,10 +117,7 @@ impl Remote {
 impl Remote {
     /// The token and TLS settings for the connections that the load generator opens itself.
     pub fn credentials(&self) -> Result<tollgate_bench::Credentials, Failure> {
-        let ca = self
-            .ca
-            .clone()
-            .or_else(|| non_blank_variable(tollgate_client::AUTHORITIES_VARIABLE).map(PathBuf::from));
+        let ca = self.ca.clone().or(path_from_variable(tollgate_client::AUTHORITIES_VARIABLE));
         let token = match self.effective_token_file() {
             Some(file) => Some(String::from_utf8_lossy(&read_as_utf8(&file)?).into_owned()),
             None => non_blank_variable(tollgate_client::TOKEN_VARIABLE),
