@@ -66,7 +66,7 @@ pub async fn inject_at_random(
     let mut should_continue = ControlFlow::Continue(());
     while began.elapsed() < duration && should_continue.is_continue() {
         let kind = kinds[report.sessions as usize % kinds.len()];
-        let ends_at = Instant::now() + SESSION_LENGTH.min(duration - began.elapsed());
+        let ends_at = Instant::now() + SESSION_LENGTH.min(duration.saturating_sub(began.elapsed()));
         eprintln!("session {} of seed {}, network by {}", report.sessions + 1, report.seed, kind.name());
         // Keep the sessions' seeds far apart, because each client adds its id to the seed.
         let seed = report.seed.wrapping_add(report.sessions << 32);
