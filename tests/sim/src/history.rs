@@ -3,6 +3,7 @@
 //! It keeps two independent kinds of evidence. *Events* are the clients' view: requests, replies and
 //! cancellations. *Applied entries* are the nodes' view of the log, which only a simulation records. All
 //! times come from one correct clock: the simulator's, or the monotonic clock of the recording process.
+//! *Healing* is the moment at which a simulation ends all its faults.
 
 mod instances;
 mod position;
@@ -329,13 +330,13 @@ impl History {
     fn all_operations(&self) -> Vec<Operation<'_>> {
         let mut operations = Vec::<Operation>::with_capacity(self.last_op as usize);
         // The position in `operations` of each operation id. Ids start at 1.
-        let mut position = vec![usize::MAX; self.last_op as usize + 1];
+        let mut position = vec![None::<usize>; self.last_op as usize + 1];
         for event in &self.events {
             if let EventKind::Invoke { client, call } = &event.kind {
                 let op = event.op;
                 let client = *client;
                 let invoked_at = event.at;
-                position[op as usize] = operations.len();
+                position[op as usize] = Some(operations.len());
                 operations.push(Operation {
                     op,
                     client,
@@ -347,7 +348,8 @@ impl History {
                 });
                 continue;
             }
-            let Some(operation) = operations.get_mut(position[event.op as usize]) else { continue };
+            let Some(index) = position[event.op as usize] else { continue };
+            let operation = &mut operations[index];
             match &event.kind {
                 EventKind::Arrive { node } => operation.arrivals.push((event.at, *node)),
                 EventKind::CancelAtNode { node } => operation.cancelled_at_node = Some((event.at, *node)),

@@ -48,12 +48,15 @@ pub fn draw_resource(number: usize, seed: u64) -> Resource {
 /// slots divided by budgets.
 pub fn draw_static_resource(number: usize, seed: u64) -> Resource {
     let mut random = Random::new(seed, "steady resource");
+    let slots_min = 1;
+    // The smaller budget reserves a quarter, which is then at least one slot.
+    let slots_min_with_budgets = 4;
     let (limit, budgets) = match random.below(6) {
         0 => (limit("bucket", draw_token_bucket(&mut random)), vec![]),
         1 => (limit("paced", draw_leaky_bucket(&mut random)), vec![]),
         2 => (limit("sliding", draw_sliding_window(&mut random)), vec![]),
-        3 | 4 => (limit("slots", draw_static_slots(&mut random, 1)), vec![]),
-        _ => (limit("slots", draw_static_slots(&mut random, 4)), two_budgets("slots")),
+        3 | 4 => (limit("slots", draw_static_slots(&mut random, slots_min)), vec![]),
+        _ => (limit("slots", draw_static_slots(&mut random, slots_min_with_budgets)), two_budgets("slots")),
     };
     Resource { budgets, ..resource_with_limits(number, vec![limit]) }
 }
@@ -218,7 +221,7 @@ pub fn draw_request(random: &mut Random, resource_count: usize, id: Option<Strin
     }
 }
 
-/// The token of a tenant, for the resource with this number.
+/// The token of a tenant: a client that may use only the resource with this number.
 pub fn tenant_bearer(token: TokenId, resource: usize) -> Bearer {
     let resource = ResourcePattern::new(resource_name(resource).as_str());
     Bearer { token, resources: vec![resource.expect("a resource name is a valid pattern")] }
@@ -260,6 +263,7 @@ fn draw_call(random: &mut Random) -> (Label, u64, BTreeMap<Dimension, u64>) {
     (label(random.pick::<&str>(OPERATIONS)), *random.pick(&[1, 1, 1, 2, 5]), amounts)
 }
 
+/// The name of a limit, budget, dimension or token, which all have the same type.
 pub(super) fn name(text: &str) -> LimitName {
     LimitName::new(text).expect("a valid limit name")
 }

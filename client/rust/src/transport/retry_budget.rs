@@ -54,6 +54,7 @@ pub(crate) struct RetryBudget {
     deadline: Duration,
     /// How long the request may wait in the server's queue.
     wait: Duration,
+    /// Selects the connection, so that a release never waits behind queued permit requests.
     pub(super) traffic_class: TrafficClass,
     pub(super) repeat: Repeat,
     pub(super) backoff: ExponentialBuilder,
@@ -115,7 +116,8 @@ impl RetryBudget {
         self.requested_at.instant() + self.wait.min(DEADLINE_MAX)
     }
 
-    /// Computes the timeouts of a try that starts now.
+    /// Computes the timeouts of a try that starts now. With `can_long_poll`, a long wait in the queue is split into *long polls*:
+    /// tries that each wait for at most [`LONG_POLL`].
     pub(super) fn next_try_timeouts(self, can_long_poll: bool) -> TryTimeouts {
         let time_left = self.end().saturating_duration_since(Instant::now());
         let queue_wait = self.may_wait_until().saturating_duration_since(Instant::now());

@@ -70,7 +70,7 @@ pub struct FirstRequestWindowCounter {
     /// Whether any call of this window is known to have reached the vendor.
     #[cbor(n(7), default, skip_if = "ArrivalStatus::is_assumed")]
     arrival: ArrivalStatus,
-    /// Set while the outcome of the window's first call has not been reported. Until then, the counter assumes that this call
+    /// Set while the outcome of the window's first call has not been reported. Until then, the counter presumes that this call
     /// reached the vendor and opened the vendor's window. The value says how full the window is, which decides about the gap.
     #[n(8)]
     unreported_first_call: Option<Fullness>,
@@ -78,7 +78,7 @@ pub struct FirstRequestWindowCounter {
 
 /// Whether more than half of a window is used, recorded while the outcome of the window's first call is unreported.
 ///
-/// If at most half is used, the next window may follow without a pause. A budget's counter copies this value from the counter of
+/// If at most half is used, the next window may follow without a gap. A budget's counter copies this value from the counter of
 /// the whole limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 enum Fullness {
@@ -89,6 +89,9 @@ enum Fullness {
 }
 
 /// Whether a call of the window has arrived at the vendor.
+///
+/// *Assumed* differs from *presumed*. A presumption is stored in `unreported_first_call`, and ends when the first call's outcome
+/// is reported. Until then, it keeps later grants from extending a window whose status is `Awaited`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 enum ArrivalStatus {
     /// The counter assumes that the window's first call reached the vendor. This was the only behaviour before
@@ -139,7 +142,7 @@ impl FirstRequestWindowCounter {
         }
     }
 
-    /// Assumes that the window's first call reaches the vendor, until a report says otherwise. Does nothing unless `position`
+    /// Presumes that the window's first call reaches the vendor, until a report says otherwise. Does nothing unless `position`
     /// identifies that first call, and no other call has been granted since.
     pub(super) fn presume_arrival(&mut self, params: Params<'_>, position: DebitPosition) {
         if self.is_only_call(position) {
@@ -148,7 +151,7 @@ impl FirstRequestWindowCounter {
     }
 
     /// Records that a worker has reported the outcome of the call that `position` identifies. If it was the window's first call,
-    /// the counter stops assuming that it reached the vendor, and relies on reports instead.
+    /// the counter stops presuming that it reached the vendor, and relies on reports instead.
     pub(super) fn note_report(&mut self, position: DebitPosition) {
         // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
         if self.was_opened_by(position) && !crate::seeded_bug!("failed-first-call-is-presumed") {
@@ -259,7 +262,7 @@ impl FirstRequestWindowCounter {
             debited.opens_from = now.cluster - span;
             debited.arrival = ArrivalStatus::Awaited;
         }
-        // Stop assuming that the window's first call reached the vendor. That assumption lasts until the call's outcome is
+        // Stop presuming that the window's first call reached the vendor. That presumption lasts until the call's outcome is
         // reported, and here no report will come.
         debited.unreported_first_call = None;
         // Keep the debit only if all those calls certainly belong to one window of the vendor.

@@ -35,7 +35,8 @@ use crate::model::{ClusterTime, Nanos, SlidingWindow, Stamp};
 /// The state of a sliding window.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SlidingWindowCounter {
-    /// The sub-buckets (short time intervals with the amount granted in each), oldest first.
+    /// The sub-buckets (short time intervals with the amount granted in each), oldest first. A sub-bucket's *index* identifies
+    /// its time interval, whereas its *position* is its place in this list.
     #[n(0)]
     sub_buckets: VecDeque<SubBucket>,
     /// The total usage of all sub-buckets, including expired ones that are still kept.
@@ -168,14 +169,14 @@ impl SlidingWindowCounter {
         self.sub_buckets[newest].index
     }
 
-    /// Records that a call has ended, and reached the vendor no later than the time `by`. `debit_position` and `amount` describe
-    /// its debit. Unless the debit has already expired, it now expires one period after `by`.
+    /// Records that a call has ended, and reached the vendor no later than `arrived_by`. `debit_position` and `amount` describe
+    /// its debit. Unless the debit has already expired, it now expires one period after `arrived_by`.
     pub(super) fn note_end(
         &mut self,
         params: Params<'_>,
         debit_position: DebitPosition,
         amount: u64,
-        by: ClusterTime,
+        arrived_by: ClusterTime,
         now: ClusterTime,
     ) {
         let DebitPosition::Sliding { width_ns, index } = debit_position else { return };
@@ -186,9 +187,9 @@ impl SlidingWindowCounter {
         }
         let Some(position) = self.position(index) else { return };
 
-        // Find the sub-bucket that expires one period after the arrival time `by`. Treat an arrival more than a period ago as
+        // Find the sub-bucket that expires one period after `arrived_by`. Treat an arrival more than a period ago as
         // exactly a period ago: the debit then expires anyway, and older sub-buckets would only waste memory.
-        let arrival = by.max(now - params.window.period);
+        let arrival = arrived_by.max(now - params.window.period);
         let new_index = params.index_of(arrival - params.tolerance);
         let moved = self.shrink(position, amount);
         let new_position = self.find_or_insert(new_index);
@@ -222,8 +223,6 @@ impl SlidingWindowCounter {
         self.sum += u128::from(sub.used - before);
     }
 
-    /// Finds a sub-bucket in `sub_buckets`. Its `index` identifies its time interval, whereas its position is its place in that
-    /// list.
     fn position(&self, index: u64) -> Option<usize> {
         self.sub_buckets.binary_search_by_key(&index, |sub| sub.index).ok()
     }

@@ -1,7 +1,8 @@
 //! Regression tests: sequences of events in which a request waited that could have been granted.
 //!
 //! Each test's comment describes the bug that it guards against. A *line* holds the requests that one limit blocks. A request
-//! *yields* if it fits the limit, but must let another request go first.
+//! *yields* if it fits the limit, but must let another request go first. A *backdated* grant, which `catch_up` makes, uses
+//! capacity that became available between two log entries.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -219,7 +220,15 @@ fn busy_resources_are_served_round_robin() {
             &|name| limiter.dry_run(name),
             grants_per_run,
         )));
-        served.extend(callers(queue.take_turns(&limiter, now, &|_| true, &|_| None, grants_per_run)));
+        let may_propose = |_: &ResourceName| true;
+        let no_copy_with_proposals = |_: &ResourceName| None;
+        served.extend(callers(queue.take_turns(
+            &limiter,
+            now,
+            &may_propose,
+            &no_copy_with_proposals,
+            grants_per_run,
+        )));
     }
 
     // Only the two leaky buckets need backdated grants. Each run may grant only 5 requests, yet every resource must be served.

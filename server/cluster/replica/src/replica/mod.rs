@@ -194,8 +194,11 @@ pub struct Replica<C> {
     config: ReplicaConfig,
     node: RawNode<Log>,
     machine: Machine,
+    /// Failed vendor calls, by resource.
     failures: RecentFailures,
+    /// The use of the busiest quotas, by consumer.
     quota_users: QuotaUsers,
+    /// How long recent calls have waited, and how long the vendor has taken.
     delays: recent_delays::RecentDelays,
     clock: ClusterClock,
     digests: Digests,
@@ -236,6 +239,7 @@ impl<C> Replica<C> {
         logger: &slog::Logger,
     ) -> Result<Replica<C>, Fatal> {
         let machine = match recovered.log_start.snapshot_index {
+            // There is no snapshot yet.
             0 => Machine::default(),
             index => read_snapshot(index, &recovered.snapshot)?,
         };
@@ -318,6 +322,7 @@ impl<C> Replica<C> {
     /// A starting node may need seconds to apply its log, and uses this to answer liveness checks in between. Do not handle any
     /// event until [`Replica::apply_all`] has applied the rest.
     pub fn apply_part(&mut self, now: ClockReading, bytes: usize) -> Result<bool, Fatal> {
+        // The part ends with the entry at which the sizes add up to `bytes`.
         let mut bytes_left = bytes;
         let last_of_part = self.committed.iter().position(|entry| {
             bytes_left = bytes_left.saturating_sub(entry.data.len());

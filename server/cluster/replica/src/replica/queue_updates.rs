@@ -26,7 +26,8 @@ impl<C> Replica<C> {
             && waiters.has_waiters(&freed.resource)
             && limiter.has_slots(&freed.resource)
         {
-            // Index the command, which is added to the entry next, so that the queue's copy of the resource has the free slots.
+            // The queue tries its grants on a copy of the resource. Record that this command, which is added to the entry next,
+            // affects the resource, so that the copy has the free slots.
             draft.index_next_command([&freed.resource]);
             waiters.queue.on_capacity_freed(&freed, limiter);
         }
@@ -68,8 +69,8 @@ impl<C> Replica<C> {
     /// blocking them.
     pub(super) fn recheck_all_waiting(&mut self) {
         let Some(Leadership { waiters, .. }) = &mut self.leadership else { return };
-        let waiting = waiters.queue.longest(usize::MAX);
-        let resources: Vec<_> = waiting.into_iter().map(|(resource, _)| resource.clone()).collect();
+        let all_queue_lengths = waiters.queue.longest(usize::MAX);
+        let resources: Vec<_> = all_queue_lengths.into_iter().map(|(resource, _)| resource.clone()).collect();
         for resource in &resources {
             waiters.queue.on_resource_changed(resource);
         }

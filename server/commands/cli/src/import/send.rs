@@ -115,7 +115,8 @@ impl Sender<'_> {
         let mut done = 0;
         while done < total {
             let chunk = next_chunk(&mut rows, if is_trial { TRIAL_ROWS } else { CHUNK_ROWS })?;
-            if self.submit_chunk(&chunk, &mut cancelled_count).await? == ChunkOutcome::ImportCancelled {
+            let chunk_outcome = self.submit_chunk(&chunk, &mut cancelled_count).await?;
+            if chunk_outcome == ChunkOutcome::ImportCancelled {
                 // Also cancel the rows that reached the proxy after the cancellation.
                 self.cancel_calls(&self.call_ids(Action::SentNow)).await?;
                 break;
@@ -142,7 +143,8 @@ impl Sender<'_> {
         cancelled_count: &mut u64,
     ) -> Result<ChunkOutcome, Failure> {
         let answers = loop {
-            if self.detect_cancellation(cancelled_count).await? {
+            let is_cancelled = self.detect_cancellation(cancelled_count).await?;
+            if is_cancelled {
                 return Ok(ChunkOutcome::ImportCancelled);
             }
             let calls = chunk.iter().map(|keyed| self.build_call(keyed)).collect();
@@ -310,7 +312,7 @@ fn record_answer(entry: &mut Entry, answer: &Answer) {
     // A result from an earlier results file no longer applies.
     entry.earlier_result_source = None;
     if answer.earlier.as_ref().is_some_and(|earlier| earlier.differs == Some(Difference::Request)) {
-        // Another run has taken the row's key since the survey, perhaps for another list.
+        // Another run has taken the row's key since the plan was made, perhaps for another list.
         entry.action = Action::Changed;
         entry.call = None;
     } else {

@@ -1,7 +1,7 @@
 //! Reports to the cluster which cached responses are stale, and remembers whether any proxy caches at all.
 //!
 //! Each reply says whether any proxy caches the responses of the instance (the resource that a call counts on). The answer is
-//! kept in `instance.readers.presence`. While it is `Absent`, writes skip their reports.
+//! kept in `instance.readers.presence`, where a *reader* is a proxy that caches. While it is `Absent`, writes skip their reports.
 
 use std::{sync::Arc, time::Duration};
 
@@ -120,6 +120,7 @@ impl Invalidation {
                     ..ReportWriteResponse::default()
                 }
             }
+            // The cluster has no write reports, and this upstream has no cache.
             None => ReportWriteResponse::default(),
         })
     }

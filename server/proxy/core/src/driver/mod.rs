@@ -40,12 +40,13 @@ use crate::{
 
 /// Prepares a call for its attempts. Returns a response if the cache or an identical call provides one, so no attempt is needed.
 pub async fn begin(call: &mut Call) -> Result<Option<Response<Body>>, Refusal> {
-    let found = if call.only_reads() {
+    let shared_response = if call.only_reads() {
         Box::pin(share::find(call)).await?
     } else {
         Box::pin(repeat::find(call)).await?
     };
-    let Some(response) = found else {
+    let Some(response) = shared_response else {
+        // The call must go to the vendor.
         if !call.only_reads() {
             Write::begin(call).await?;
         }
@@ -74,6 +75,7 @@ pub async fn finish(
             let copy = repeat::copy(call, &exchange.response).await;
             let (response, cache_version) =
                 write.end_with(relay(call, exchange).await, is_body_complete).await;
+            // Cache the copy under the cache version after this write, so that it can answer a repeat of the write.
             repeat::remember(call, copy.zip(cache_version)).await;
             Ok(response)
         }

@@ -119,7 +119,8 @@ pub(crate) fn apply_figure(state: &mut ResourceState, figure: &Figure, now: Stam
 
     // The table is allocated only when it is first needed. Without it, there is no probe to end and nothing to refund.
     let Some(by_others) = by_others.get_mut() else { return };
-    // Recording the figure ends a running probe, and restarts the wait for the next probe.
+    // Record the figure in this table too, which ends a running probe and restarts the wait for the next probe. The result is
+    // the amount of our own calls in flight that the figure may lack, if that is known.
     let tracked_in_flight = by_others.note_figure(scope_value, id, now.cluster);
     if let Some(in_flight) = own_use_in_flight(tracked_in_flight, figure.permit, *limit_id) {
         refund_surplus(by_others, counter, params, in_flight, figure, now);

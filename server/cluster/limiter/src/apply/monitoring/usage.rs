@@ -1,4 +1,7 @@
 //! Usage reports for operators. They are computed from the current state, for a time that may be later than the last log entry.
+//!
+//! A limit has one counter for each *scope value* (`value` for short): a key, consumer or subject. Amounts come from the
+//! *effective* definition, in which limits may be lowered to the amounts that the vendor reports.
 
 use crate::{
     apply::{Limiter, budgets::usage},
@@ -55,10 +58,10 @@ impl Limiter {
             Counters::Rate(_) => None,
         };
         let counters = scoped.into_iter().flat_map(Scoped::iter);
-        let held =
-            counters.flat_map(|(value, slots)| slots.held().map(move |(index, held)| (value, index, held)));
-        held.filter_map(move |(value, index, held)| {
-            self.held_slot(state, limit_index, value, index, held, now)
+        let held = counters
+            .flat_map(|(value, slots)| slots.held().map(move |(index, holder)| (value, index, holder)));
+        held.filter_map(move |(value, index, holder)| {
+            self.held_slot(state, limit_index, value, index, holder, now)
         })
     }
 
@@ -69,35 +72,35 @@ impl Limiter {
         limit_index: usize,
         value: &Label,
         index: u32,
-        held: &SlotHolder,
+        holder: &SlotHolder,
         now: ClusterTime,
     ) -> Option<HeldSlot> {
-        if held.reclaim_at <= now {
+        if holder.reclaim_at <= now {
             return None;
         }
         let limit = &state.effective.limits[limit_index];
         let limit_id = state.limits[limit_index].id;
 
         // Skip a slot whose permit record was evicted.
-        let permit = self.permits.get(held.permit)?;
+        let permit = self.permits.get(holder.permit)?;
         let hold = permit.holds.iter().find(|hold| (hold.limit, hold.index) == (limit_id, index))?;
         // Derive the end of the lease from the time at which the slot is reclaimed. That does not work for a silent worker (one
         // that has stopped sending heartbeats), whose slot may be reclaimed early, so read the end from its permit.
         let is_silent = permit.silent_since.is_some();
-        let lease_end = if is_silent { permit.ends_at } else { held.reclaim_at - hold.kept_for };
+        let lease_end = if is_silent { permit.ends_at } else { holder.reclaim_at - hold.kept_for };
         Some(HeldSlot {
             limit: limit.name.clone(),
             scope_value: value.clone(),
             index,
             // Permit ids only rise, so each holder of a slot gets a higher generation than the one before.
-            generation: held.permit.0,
-            permit: held.permit,
+            generation: holder.permit.0,
+            permit: holder.permit,
             consumer: permit.consumer.clone(),
             subject: permit.subject.clone(),
             operation: permit.operation.clone(),
             held_for: now.since(permit.granted_at),
             lease_left: lease_end.since(now),
-            free_in: (permit.is_unanswered || is_silent).then(|| held.reclaim_at.since(now)),
+            free_in: (permit.is_unanswered || is_silent).then(|| holder.reclaim_at.since(now)),
         })
     }
 }
@@ -214,6 +217,7 @@ fn sort_and_truncate(figures: &mut Vec<CounterFigures>, max: usize) {
 
 fn sort_key(counter: &CounterFigures) -> (i64, &Label) {
     // A counter that the vendor blocks sorts as if it had nothing available.
-    let available = if counter.held_for.is_zero() { counter.available } else { counter.available.min(0) };
+    let is_blocked_by_vendor = !counter.held_for.is_zero();
+    let available = if is_blocked_by_vendor { counter.available.min(0) } else { counter.available };
     (available, &counter.scope_value)
 }

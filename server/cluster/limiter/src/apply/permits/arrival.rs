@@ -8,6 +8,9 @@
 //! A busy client can exceed the tolerance: it receives a permit in time, computes, and only then sends the call. Such a client
 //! also returns permits that became too old to use. After such returns, some calls that end after the tolerance are also counted
 //! from their end. That loses some throughput, but less than the vendor's refusals would.
+//!
+//! [`note_release`] applies these rules. [`note_reported`] (for any outcome) and [`note_served`] (for a success) affect only
+//! windows that open with the first request.
 
 use crate::{
     apply::Limiter,
@@ -24,23 +27,6 @@ const LATE_FOR: Nanos = Nanos::from_secs(60);
 /// So a single return, which may be a cancelled call, has no effect. Clients that return less than a tenth of their permits lose
 /// no throughput.
 const SCORE_PER_LATE_RETURN: u32 = 10;
-
-impl Limiter {
-    /// Releases a permit now, but makes the limits count its call as if it had succeeded at the time `ends`. Used by the
-    /// simulation that estimates how long planned work takes.
-    pub(crate) fn release_ahead(&mut self, id: PermitId, ends: Stamp) {
-        if let Some(permit) = self.permits.get(id)
-            && let Some(state) = self.resources.get_mut(&permit.resource)
-        {
-            let arrived_within = None;
-            note_served(state, permit, arrived_within, self.log_version, ends);
-            note_release(state, permit, CallOutcome::Ok, arrived_within, self.log_version, ends);
-        }
-        // Release with `Unknown`, which leaves the arrival time as it was set above.
-        // The release fails only if the permit has already ended, which is harmless.
-        let _ = self.release(&Release::with_outcome(id, CallOutcome::Unknown));
-    }
-}
 
 /// Whether the vendor has responded to the call. After a timeout or server error, a proxy or queue may still deliver the request
 /// to the vendor.
@@ -174,4 +160,21 @@ fn are_clients_late(state: &ResourceState, log_version: LogVersion, now: Stamp) 
 
 fn has_recent_late_return(state: &ResourceState, now: Stamp) -> bool {
     state.late_at.is_some_and(|late_at| now.cluster.since(late_at) <= LATE_FOR)
+}
+
+impl Limiter {
+    /// Releases a permit now, but makes the limits count its call as if it had succeeded at the time `ends`. Used by the
+    /// simulation that estimates how long planned work takes.
+    pub(crate) fn release_ahead(&mut self, id: PermitId, ends: Stamp) {
+        if let Some(permit) = self.permits.get(id)
+            && let Some(state) = self.resources.get_mut(&permit.resource)
+        {
+            let arrived_within = None;
+            note_served(state, permit, arrived_within, self.log_version, ends);
+            note_release(state, permit, CallOutcome::Ok, arrived_within, self.log_version, ends);
+        }
+        // Release with `Unknown`, which leaves the arrival time as it was set above.
+        // The release fails only if the permit has already ended, which is harmless.
+        let _ = self.release(&Release::with_outcome(id, CallOutcome::Unknown));
+    }
 }

@@ -9,6 +9,7 @@
 //!
 //! Outcomes are reported in any order, but permit ids follow the order of grants. A report about a permit that was granted before
 //! the circuit last closed is outdated, and is ignored. While the circuit is not closed, only the outcomes of probes count.
+//! Methods that may close the circuit therefore take `last_granted`, the id of the newest permit so far.
 
 use minicbor::{Decode, Encode};
 
@@ -258,7 +259,8 @@ impl Circuit {
         };
     }
 
-    /// Counts a failure towards the breaker's two thresholds, as far as its weight allows. Returns that weight.
+    /// Counts a failure, and returns its weight: whether it counts towards both the failure rate and the failures in a row, only
+    /// towards the failures in a row, or not at all.
     fn count_failure(&mut self, call: CountedCall, window: Nanos, now: ClusterTime) -> Weight {
         let weight = if call.uses_evidence() {
             self.evidence.record_endpoint_failure(call.endpoint, window, now)
@@ -331,7 +333,10 @@ impl Circuit {
     ) -> Option<CircuitStatus> {
         // Only a probe counts, and only if its outcome is a clear success or failure.
         let opened = self.opened.as_mut()?;
-        opened.probes.remove(&permit?)?;
+        let was_probe = opened.probes.remove(&permit?).is_some();
+        if !was_probe {
+            return None;
+        }
         let succeeded = outcome.succeeded()?;
         if !succeeded {
             self.reopen(outcome, breaker, now);

@@ -50,53 +50,6 @@ pub(crate) struct Pace {
     probing: Option<Probing>,
 }
 
-/// The settings of a pace that searches for the vendor's real limit. Such a pace spaces its grants evenly. Its rate rises by
-/// doubling, so it overshoots a low limit by no larger a fraction than a high limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Probing {
-    /// The rate that the vendor accepted, for status output. `None` if the initial rate is a guess, or exceeds the defined rate.
-    #[n(0)]
-    pub accepted: Option<u64>,
-    /// The slope of the first segment of the rise, as the time in which it would double the initial rate.
-    #[n(1)]
-    pub doubles_in: Nanos,
-    /// If the rate gets this high, the vendor has probably lifted its limit. Each later doubling takes a quarter of `doubles_in`.
-    #[n(2)]
-    pub steep_from: u64,
-    /// The rate that the resource's limits define, for status output. `None` if there is none, or if the initial rate is higher.
-    #[n(3)]
-    pub stated: Option<u64>,
-}
-
-/// A stretch of the rise in which the rate grows linearly.
-struct Segment {
-    from: u64,
-    to: u64,
-    lasts: u64,
-}
-
-impl Segment {
-    /// The progress after `passed` nanoseconds, which must be at most `lasts`.
-    fn progress(&self, passed: u64) -> Progress {
-        let Segment { from, to, lasts } = *self;
-        // The cast is safe: the gain is at most `to - from`.
-        let gain = (u128::from(to - from) * u128::from(passed) / u128::from(lasts.max(1))) as u64;
-        let mean_rate = from + gain / 2;
-        Progress { rate: from + gain, integral: u128::from(mean_rate) * u128::from(passed) }
-    }
-}
-
-/// How far a pace has risen.
-struct Progress {
-    rate: u64,
-    /// The rate times nanoseconds, summed over the rise so far. Divided by a second, it is the amount that the rise has allowed.
-    integral: u128,
-}
-
-fn is_zero(span: &Nanos) -> bool {
-    span.is_zero()
-}
-
 impl Pace {
     /// Creates a pace that rises from the rate `from` to the rate `full` over `duration`. Its start,
     /// `began`, may lie in the future.
@@ -192,12 +145,12 @@ impl Pace {
     /// Debits the cost of a granted request.
     pub(crate) fn spend(&mut self, cost: u64, now: ClusterTime) {
         let rate = self.rate(now);
-        let credit = match self.probing {
+        let unused_lasts = match self.probing {
             None => UNUSED_ALLOWANCE_LASTS,
             Some(_) => Probing::unused_allowance_lasts(rate, cost),
         };
-        // Keep only the unused allowance that accrues within `credit`, and treat older allowance as spent.
-        let kept = u128::from(rate) * u128::from(credit.0) / u128::from(NANOS_PER_SECOND);
+        // Keep only the unused allowance that accrues within `unused_lasts`, and treat older allowance as spent.
+        let kept = u128::from(rate) * u128::from(unused_lasts.0) / u128::from(NANOS_PER_SECOND);
         let expired = self.allowed(now).saturating_sub(kept);
         self.spent = self.spent.max(expired) + u128::from(cost) * u128::from(MICROS);
     }
@@ -249,6 +202,53 @@ impl Pace {
     fn nanos_risen(&self, now: ClusterTime) -> u64 {
         now.since(self.began + self.flat_for).min(self.duration).0
     }
+}
+
+/// The settings of a pace that searches for the vendor's real limit. Such a pace spaces its grants evenly. Its rate rises by
+/// doubling, so it overshoots a low limit by no larger a fraction than a high limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Probing {
+    /// The rate that the vendor accepted, for status output. `None` if the initial rate is a guess, or exceeds the defined rate.
+    #[n(0)]
+    pub accepted: Option<u64>,
+    /// The slope of the first segment of the rise, as the time in which it would double the initial rate.
+    #[n(1)]
+    pub doubles_in: Nanos,
+    /// If the rate gets this high, the vendor has probably lifted its limit. Each later doubling takes a quarter of `doubles_in`.
+    #[n(2)]
+    pub steep_from: u64,
+    /// The rate that the resource's limits define, for status output. `None` if there is none, or if the initial rate is higher.
+    #[n(3)]
+    pub stated: Option<u64>,
+}
+
+/// A stretch of the rise in which the rate grows linearly.
+struct Segment {
+    from: u64,
+    to: u64,
+    lasts: u64,
+}
+
+impl Segment {
+    /// The progress after `passed` nanoseconds, which must be at most `lasts`.
+    fn progress(&self, passed: u64) -> Progress {
+        let Segment { from, to, lasts } = *self;
+        // The cast is safe: the gain is at most `to - from`.
+        let gain = (u128::from(to - from) * u128::from(passed) / u128::from(lasts.max(1))) as u64;
+        let mean_rate = from + gain / 2;
+        Progress { rate: from + gain, integral: u128::from(mean_rate) * u128::from(passed) }
+    }
+}
+
+/// How far a pace has risen.
+struct Progress {
+    rate: u64,
+    /// The rate times nanoseconds, summed over the rise so far. Divided by a second, it is the amount that the rise has allowed.
+    integral: u128,
+}
+
+fn is_zero(span: &Nanos) -> bool {
+    span.is_zero()
 }
 
 #[cfg(test)]

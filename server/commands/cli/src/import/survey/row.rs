@@ -2,6 +2,10 @@
 //!
 //! This is the first pass of planning an import. It looks for earlier attempts to send the row in three places. They are the
 //! proxy's stored call with the row's idempotency key, the result columns of the input, and the archive of other results files.
+//!
+//! A *listed* result is read from result columns. A stored call is a *version of the row* if it has the row's request or belongs
+//! to this import. If such a call counts as sent, it is the row's *related* call. A related call with exactly the row's request
+//! is also *identical*.
 
 use tollgate_import::{Archive, ListedResult, ListedState};
 use tollgate_proxy_api::{
@@ -102,6 +106,7 @@ impl Survey<'_> {
         if entry.action == Action::Send && replaceable_call.is_some_and(is_unfinished) {
             entry.call_to_cancel =
                 keyed.listed_result.as_ref().and_then(|listed_result| parse_call_id(&listed_result.call));
+            // The user need not confirm that the row is sent.
             entry.doubt = None;
             self.cancellable_calls.extend(entry.call_to_cancel);
         } else if history.stored_call.is_some_and(|stored_call| stored_call.is_stuck) {
@@ -119,7 +124,8 @@ impl Survey<'_> {
             || history.stored_call.is_some_and(|stored_call| stored_call.has_same_request);
     }
 
-    /// Notes the calls at the proxy that belong to this row.
+    /// Notes the calls at the proxy that belong to this row, so that they are not counted as other calls. A call is *ordered* if
+    /// the proxy knows its place in a sequence, such as the writes to one record.
     fn note_matched_calls(&mut self, entry: &Entry, history: &RowHistory, answer: &Answer) {
         if let Some(call) = history.related_call() {
             self.matched_calls.insert(call.id, MatchedCall { is_ordered: answer.ordered });

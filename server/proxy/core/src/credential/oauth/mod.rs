@@ -1,7 +1,8 @@
 //! Gets and refreshes OAuth 2 access tokens.
 //!
 //! A grant is one authorization to act for a user or a client. The vault stores each grant's newest tokens as a `Record`, in a
-//! directory or in a database that proxies share (the store).
+//! directory or in a database that proxies share (the store). A record's *owner* is the resource and the tenant (customer) whose
+//! calls use the grant. Its *version* rises whenever the vendor replaces the refresh token.
 //!
 //! Some vendors accept each refresh token once, and revoke the whole grant if it is used again. Five rules prevent that:
 //!
@@ -62,6 +63,7 @@ pub struct Grants {
 struct RefreshContext {
     vault: Vault,
     store: Option<Arc<dyn GrantTable>>,
+    /// Asks the cluster for the exclusive right to use a refresh token, and reports versions to it.
     claims: Claims,
     tenants: Arc<Tenants>,
     refreshes: TaskTracker,
@@ -158,7 +160,7 @@ impl Grants {
         }
     }
 
-    /// Whether the refreshes of idle grants wait for an operator.
+    /// Whether *upkeep*, the refreshes that the proxy starts by itself for idle grants, waits for an operator.
     pub fn is_upkeep_suspended(&self) -> bool {
         self.context.suspension_reason(Trigger::Upkeep).is_some()
     }
