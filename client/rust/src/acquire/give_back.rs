@@ -110,7 +110,7 @@ impl From<v1::AcquirePermitResult> for RecoveredGrant {
 }
 
 /// Resends a batch of abandoned requests, to learn which of them were granted. It retries until the leases of any such permits
-/// would have ended anyway.
+/// would have ended anyway. Returns one entry for each request, or an empty list if it gives up.
 async fn recover_grants(client: &Client, batch: &[AbandonedRequest]) -> Vec<RecoveredGrant> {
     let Some(held_until) = batch.iter().map(|abandoned| abandoned.held_until).max_by_key(|end| end.left())
     else {
@@ -118,7 +118,7 @@ async fn recover_grants(client: &Client, batch: &[AbandonedRequest]) -> Vec<Reco
     };
 
     let response = match batch {
-        // A request with a coalesce key cannot be part of a batch.
+        // A request with a coalesce key cannot be part of `AcquirePermits`, so `next_batch` returns it alone.
         [AbandonedRequest { request: single, .. }] if !single.coalesce_key.is_empty() => {
             let response = client.call_in_background(held_until, |attempt| {
                 let request = attempt.request(single.clone());

@@ -2,6 +2,9 @@
 //!
 //! [`Notifier::run`] drives three loops: `poll` turns changes of the alerts into events, `deliver` posts the events, and
 //! `send_heartbeats` signals to an external monitor that both work.
+//!
+//! A post can fail in two ways. If the webhook is down or busy, all messages wait. If it *refuses* a message with a client
+//! error, it will probably do so again, so new events go ahead of that message.
 
 mod outbox;
 mod webhook;

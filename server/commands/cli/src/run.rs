@@ -96,6 +96,7 @@ pub async fn run(args: Args) -> ExitCode {
     let mut command = Command::new(&args.program[0]);
     command.args(&args.program[1..]);
     forwarder.configure(&mut command);
+    // Adopt the processes that the program leaves behind, in order to wait for them too.
     match Child::start(&mut command, Some(Orphans::adopt())) {
         Ok(child) => {
             let program_status = forwarder.serve(wait_for_processes(child, &forwarder)).await;
@@ -144,6 +145,7 @@ async fn look_up_hosts(client: &ProxyClient, args: &Args) -> Result<Hosts, Failu
             let described = client.get::<Described>(resource, &[]).await.map_err(explain_old_proxy)?;
             upstreams.extend(described.upstreams.iter().filter_map(|item| Upstream::read(resource, item)));
         }
+        // Several upstreams may serve one resource. `=HOST` applies to the first.
         let Some(first_upstream) = upstreams.iter_mut().find(|upstream| upstream.name == *resource) else {
             return Err(
                 Failure::new(format!("the proxy does not describe {resource}")).advise("Upgrade the proxy.")
@@ -182,8 +184,8 @@ fn explain_old_proxy(failure: Failure) -> Failure {
 
 /// The headers that the forwarder adds to each request for the proxy.
 fn headers(client: &ProxyClient, args: &Args) -> Result<HeaderMap, Failure> {
-    // Tell the proxy what it must not rewrite. The credential check at startup is not enough, because a reload of the proxy can
-    // give the upstream a credential later.
+    // `links` makes the proxy leave the vendor's links unchanged. `credential` makes it refuse a call whose credential it would
+    // replace. The check at startup is not enough for that, because a reload can give the upstream a credential later.
     let kept = if args.replace_credential { "links" } else { "links, credential" };
     let settings = [
         ("tollgate-keep", Some(kept.to_owned())),

@@ -21,7 +21,7 @@ pub struct BatchAttempt {
     pub is_success: bool,
     /// The earlier attempts of the batch's first call.
     pub earlier_attempts: u64,
-    /// The number of its calls.
+    /// The number of calls in the batch.
     pub calls: usize,
     /// Whether the status says that the vendor has written nothing because of the batch's records.
     pub is_rejected: bool,
@@ -35,7 +35,7 @@ pub enum BatchConsequence {
     NotPerformed { send_unbatched: bool },
     /// Some records are bad, but the response does not say which. Each half of the calls becomes a batch of its own.
     Halve,
-    /// Each call gets its own part of the response.
+    /// Each call gets its own part of the response. This also covers a rejected batch that is too small to halve.
     SplitResponse,
 }
 

@@ -1,6 +1,7 @@
 //! The row that tracks one deferred call, without its request and its result.
 //!
 //! Each call waits in a queue, its *line*. It may also be part of a *chain*: writes that must reach the vendor in order.
+//! A call is *blocked* while it waits for another write of its chain.
 
 use crate::{
     CallId, CallbackState, LineId, Millis, Result, State,
@@ -28,6 +29,7 @@ pub struct CallRow {
     pub place: i64,
     /// The hash that identifies the call's chain, or 0 if the call is unordered.
     pub chain: i64,
+    /// Whether the call may be sent again if its outcome is unknown.
     pub is_repeatable: bool,
     pub accepted_at: Millis,
     pub request_bytes: i64,
@@ -38,13 +40,16 @@ pub struct CallRow {
     pub due_at: Millis,
     /// The number of the last attempt.
     pub attempt: i64,
-    /// The proxy that is sending the call. In any other state, it is 0 unless the vendor may have performed an attempt.
+    /// While the state is `Sending`, the id of the proxy that sends the call. In other states it serves as a flag: it is 0 unless
+    /// the vendor may have performed an attempt.
     pub sender: i64,
     /// The random id of the task that is making the attempt.
     pub task: i64,
     /// The failed attempts that count towards the retry limit.
     pub tries: i64,
+    /// When the call finished, or 0 if it is unfinished.
     pub finished_at: Millis,
+    /// When the finished call may be erased, or 0 if it is unfinished.
     pub expires_at: Millis,
     pub result_bytes: i64,
     /// When the next delivery of the result is due, or 0 if none is.
@@ -88,7 +93,7 @@ impl CallRow {
 
 /// The first unfinished call of each chain: the call that is not blocked, or else the oldest.
 pub fn first_calls(database: &mut dyn Database, chains: impl Iterator<Item = i64>) -> Result<Vec<CallRow>> {
-    // The states 0, 1 and 2 are `Waiting`, `Sending` and `Blocked`.
+    // The states 0, 1 and 2 are `Waiting`, `Sending` and `Blocked`. `chain <> 0` lets the query use the partial index on chains.
     let first = select_calls!(
         "FROM tollgate_calls WHERE chain = $1 AND chain <> 0 AND state <= 2 ORDER BY state, seq LIMIT 1"
     );

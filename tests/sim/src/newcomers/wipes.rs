@@ -2,6 +2,7 @@
 //! `wipeable_hosts` may be wiped repeatedly. They are normally a minority, so that the cluster keeps its
 //! quorum.
 //!
+//! A `Host` is a machine's number, from 1. Unlike a node id, it survives a wipe.
 //! The founders, which form the initial cluster, are hosts 1 to `scenario.voters`.
 
 use tollgate_replica::members::NodeId;
@@ -22,7 +23,8 @@ impl Simulation {
     pub(crate) fn add_host(&mut self) {
         let host_count = self.newcomers.empty_machines.len() + self.newcomers.node_id_by_host.len();
         if host_count < HOSTS_MAX {
-            self.add_empty_machine(host_count as u64 + 1, 0);
+            let delay_ms = 0;
+            self.add_empty_machine(host_count as u64 + 1, delay_ms);
         }
     }
 
@@ -41,6 +43,7 @@ impl Simulation {
             // All members are healthy, so the cluster can afford to lose a disk, and earlier wipes no longer count.
             self.newcomers.wipeable_hosts.clear();
         } else if self.could_another_wipeable_host_cost_quorum() {
+            // Wipe the host only if it is wipeable already.
             return self.wipe_if_allowed(host);
         }
         self.newcomers.wipeable_hosts.insert(host);
@@ -83,6 +86,7 @@ impl Simulation {
         }
     }
 
+    /// Wipes the host if it is wipeable and the run's fault period has not ended.
     pub(super) fn wipe_if_allowed(&mut self, host: Host) {
         if self.newcomers.wipeable_hosts.contains(&host) && !self.is_healed {
             self.wipe(host);

@@ -43,6 +43,25 @@ pub struct RoutedBatch {
     retries: FuturesUnordered<Abortable<BoxFuture<'static, (usize, ReplyResult)>>>,
 }
 
+impl Stream for RoutedBatch {
+    type Item = Vec<CompletedCall>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut decided = Vec::new();
+        let first_attempt = self.poll_first_attempt(context, &mut decided);
+        self.collect_finished_retries(context, &mut decided);
+        if !decided.is_empty() {
+            Poll::Ready(Some(decided))
+        } else if first_attempt.is_pending() {
+            self.poll_deadlines(context).map(Some)
+        } else if self.retries.is_empty() {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
+        }
+    }
+}
+
 impl RoutedBatch {
     /// Sends the first attempt of all calls. If no leader is known, each attempt fails with `NoLeader`, which starts a retry.
     pub(super) fn send(router: Router, calls: Vec<RoutedCall>) -> RoutedBatch {
@@ -104,6 +123,7 @@ impl RoutedBatch {
         if let ControlFlow::Break(reply) = call.end_attempt(reply, self.leader, self.router.own_id) {
             return Some((self.open[index].take()?, reply));
         }
+        // The retry works on a copy. The original stays in `open`, where `end_attempt` has set its `is_retry`.
         let router = self.router.clone();
         let mut call = call.clone();
         // Register the retry with the reply channel, so that the call's `Canceller` aborts it.
@@ -155,24 +175,5 @@ impl RoutedBatch {
             }
         }
         Poll::Pending
-    }
-}
-
-impl Stream for RoutedBatch {
-    type Item = Vec<CompletedCall>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let mut decided = Vec::new();
-        let first_attempt = self.poll_first_attempt(context, &mut decided);
-        self.collect_finished_retries(context, &mut decided);
-        if !decided.is_empty() {
-            Poll::Ready(Some(decided))
-        } else if first_attempt.is_pending() {
-            self.poll_deadlines(context).map(Some)
-        } else if self.retries.is_empty() {
-            Poll::Ready(None)
-        } else {
-            Poll::Pending
-        }
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! If a request reaches the front of one limit's wait line and another limit briefly blocks it, it reserves a place in both
 //! lines. More urgent requests still overtake it, until it has waited for the resource's `ageing` time.
+//!
+//! That request is the reservation's *holder*. A *flow* is a group of waiting requests with the same consumer, priority and
+//! limits. Only its first request waits in a line, so both the flow and the `Arrival` (the position in the order of arrival)
+//! identify the holder.
 
 use tollgate_limiter::{Line, Priority};
 
@@ -106,6 +110,7 @@ impl Lines {
         self.end_reservation_if(|reservation| reservation.request.arrival == arrival);
     }
 
+    /// Ends the reservation, and schedules a check of whether the next request in each of its lines can now be granted.
     fn end_reservation_if(&mut self, should_release: impl Fn(&Reservation) -> bool) {
         if let Some(reservation) = self.reservation.take_if(|reservation| should_release(reservation)) {
             for line in &reservation.lines {
@@ -114,8 +119,7 @@ impl Lines {
         }
     }
 
-    /// Whether the request identified by `arrival` has places reserved in several wait lines, because several limits block it
-    /// alternately.
+    /// Whether the request identified by `arrival` holds the reservation.
     pub fn has_reservation(&self, arrival: Arrival) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.request.arrival == arrival)
     }

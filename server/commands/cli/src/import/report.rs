@@ -2,7 +2,7 @@
 //!
 //! This is the last of three steps that use the plan, which has one entry for each row:
 //!
-//! 1. The survey compares the row with earlier runs, and chooses its `Action`.
+//! 1. The module `survey` compares the row with earlier runs of the import, and chooses its `Action`.
 //! 2. `send.rs` submits each row that is marked `Send` to the proxy, and marks it `SentNow`. A row that is still marked `Send`
 //!    afterwards was not submitted, so it is reported as cancelled.
 //! 3. This module fetches the current result of the row's call. If the proxy has erased the call, the outcome comes from the state
@@ -31,6 +31,7 @@ use super::{
 use crate::{Failure, calls::watch::Screen};
 
 /// Writes each row with its outcome to the temporary `output.draft`, and counts the outcomes. The caller publishes the file.
+/// `fields` are the response fields that become columns. `screen` shows a warning while the proxy is unavailable.
 pub async fn write(
     output: &ResultsFile,
     rows: &Rows<'_>,
@@ -165,7 +166,8 @@ fn expired_outcome(entry: &Entry) -> Outcome {
     }
 }
 
-/// The result columns that an earlier run wrote for this row.
+/// The result columns that an earlier run wrote for this row. They are in the input file itself, or in another results file
+/// (the archive).
 fn earlier_cells(rows: &Rows<'_>, row: &Row, entry: &Entry) -> Result<ResultCells, Failure> {
     match entry.earlier_result_source {
         Some(ResultSource::Input) => Ok(ResultCells::of(rows.sheet, row)),

@@ -83,6 +83,7 @@ async fn default_resources(
     mut defined: BTreeSet<String>,
 ) -> Result<Vec<Resource>, String> {
     let used_by_upstreams: BTreeSet<_> = upstreams.iter().map(|upstream| &upstream.resource).collect();
+    // A definition that no upstream uses may be a sign of a misspelt name.
     let without_upstream: Vec<_> = defined
         .iter()
         .filter(|name| !used_by_upstreams.iter().any(|resource| covers(resource, name)))
@@ -146,7 +147,8 @@ fn default_plan(upstream: &UpstreamConfig, presets: &Presets) -> Result<Resource
 /// Logs the resources that stay in force although the file does not define them.
 async fn log_leftovers(client: &Client, wanted: &[Resource], file: &Path) -> Result<(), String> {
     let wanted: BTreeSet<_> = wanted.iter().map(|resource| &resource.name).collect();
-    let mut leftovers = client.resources().list("").await.map_err(|error| error.to_string())?;
+    let any_prefix = "";
+    let mut leftovers = client.resources().list(any_prefix).await.map_err(|error| error.to_string())?;
     leftovers.retain(|resource| !wanted.contains(&resource.name));
     let file = file.display();
     for Resource { name, .. } in leftovers.iter().take(LEFTOVERS_NAMED) {

@@ -3,6 +3,9 @@
 //!
 //! A JSON body is judged in three steps: whether it reports a failure, how much of the call has failed, and why. For example,
 //! `{"ok": false, "error": "ratelimited"}` has a failure flag and no results, so the whole call has failed, because of a limit.
+//!
+//! A *failure flag* is a field such as `"ok": false`. *Results* are top-level fields with data, such as `id` or `data`, as opposed
+//! to fields that describe an error. The `Verdict` says whether the vendor has performed the call, and what caused a failure.
 
 use memchr::memmem;
 use serde_json::Value;
@@ -20,6 +23,7 @@ const LOGIN_PAGE_MARKERS: &[&str] = &["type=\"password\"", "type='password'", "t
 
 /// The verdict on a response with a successful status that no rule explains.
 pub(super) fn judge(request: &Request<'_>, head: &VendorResponse<'_>, body: &[u8]) -> Verdict {
+    // Assume that a large body has results, and do not search it for errors.
     let bytes_max = if request.may_write { WRITE_BYTES_MAX } else { BODY_BYTES_MAX };
     if body.len() > bytes_max {
         return Verdict::SUCCESS;
@@ -61,6 +65,7 @@ fn has_success_code(request: &Request<'_>, document: &Value) -> bool {
 /// A JSON body that came with a successful status.
 struct JsonResponse<'v> {
     document: &'v Value,
+    /// The top-level fields of `document`.
     fields: Envelope<'v>,
     has_results: bool,
     /// The error codes and messages in the body.

@@ -64,7 +64,7 @@ pub struct Upstream {
     /// The upstream's metrics.
     pub counts: Arc<Counts>,
     pub last_failure: Arc<LastFailure>,
-    /// The endpoints that have been named in a warning because their calls count nothing on a limit.
+    /// The endpoints whose calls count nothing on a limit. They are remembered so that each causes only one warning.
     pub uncounted: Arc<Mutex<HashSet<String>>>,
     subject_warning: Once,
     useless_cache_warning: Once,
@@ -85,9 +85,8 @@ impl Upstream {
             return Err(format!("preset: there is no preset `{name}`; `tollgate preset list` shows them"));
         }
         // A route's `usage` names the preset whose way of reporting LLM tokens it uses. Reject unknown names.
-        if let Some(fault) =
-            Presets::embedded().unknown_usages(&config.routes, context.presets.with_usage()).first()
-        {
+        let unknown_usages = Presets::embedded().unknown_usages(&config.routes, context.presets.with_usage());
+        if let Some(fault) = unknown_usages.first() {
             return Err(fault.to_string());
         }
 
@@ -201,7 +200,7 @@ impl Upstream {
         Ok(())
     }
 
-    /// Finds a route with `find`. Settings from the upstream's routes override settings from the preset's routes.
+    /// Applies `find` to the preset's routes and to the upstream's routes, and merges both matches. The upstream's settings win.
     pub fn route(&self, definition: &Definition, find: impl Fn(&Routes) -> Match) -> Match {
         let from_preset = self.preset(definition).map(|preset| find(&preset.routes));
         find(&self.config.routes).with_defaults_from(from_preset.unwrap_or_default())

@@ -3,6 +3,10 @@
 //!
 //! Before version 4, a *refusal* (a throttling response such as a 429) halves the rate of grants. Versions 4 and 5 follow the
 //! rate that the vendor accepts instead, with the algorithms in `legacy/`.
+//!
+//! A `Condition` is one health record, and `Conditions` has those of a resource and its keys. A `Pace` is a reduced rate of
+//! grants. An `action` is a call's endpoint or operation. `last_granted` is the id of the newest permit: ids rise, so it
+//! separates the calls granted so far from later calls.
 
 use super::{
     condition::Condition,
@@ -82,6 +86,7 @@ impl Conditions {
     }
 
     /// Upgrades the state to log version 6, by dropping what older versions inferred from failed calls. Circuits and ramps stay.
+    /// A ramp is the rising rate after a pause or an outage.
     ///
     /// `lowered_after` is reset too. Older versions also set it when they lowered the rate, but version 6 would read it as an
     /// operator's resume, and would ignore the waits that the vendor requests in its responses to earlier calls.
@@ -134,6 +139,7 @@ impl Condition {
     ) -> bool {
         let since_last_refusal = self.refused.map(|last| now.since(last));
         let counts = match permit {
+            // `lowered_after` is the newest permit at the time of the last counted refusal, or of an operator's resume.
             Some(permit) => permit.0 > self.lowered_after,
             None => since_last_refusal.is_none_or(|ago| ago >= UNORDERED_REFUSALS_APART),
         };

@@ -1,10 +1,14 @@
 //! Changes the definition of a resource, and carries the state of its limits over.
 //!
 //! An edit must not refill a limit, because the vendor still counts the earlier calls. So each new limit inherits the *use* (the
-//! consumed amount) of its *predecessor*, the matching limit in the old definition. `update` is the entry point. `redefine`
-//! finds the predecessors, and `redefine_from` replaces the definition. `carry_over.rs` converts the counters.
+//! consumed amount) of its *predecessor*, the matching limit in the old definition. `update` calls `redefine`, which finds the
+//! predecessors and calls `redefine_from` to replace the definition. `carry_over.rs` converts the counters.
 //!
-//! A limit that was *tightened* to the amount that the vendor reports stays tightened, unless the edit changes that limit.
+//! A resource has two definitions. The *written* definition is its owner's. The *effective* definition is enforced, and differs
+//! only in limits that are *tightened*: lowered to the amount that the vendor reports. A limit stays tightened unless the edit
+//! changes it.
+//!
+//! `generation` is the revision number of the new definition.
 //! `version` is the log version: old Raft log entries must replay with the old behaviour.
 
 use crate::{

@@ -14,6 +14,7 @@ const COUNTS_FOR: Nanos = Nanos::from_secs(600);
 /// The maximum number of amounts stated by the vendor that are stored for one limit. The oldest is evicted first.
 const STATEMENTS_MAX: usize = 16;
 
+/// The recent statements, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(in crate::state) struct StatedAmounts(#[n(0)] Vec<Statement>);
@@ -38,7 +39,7 @@ impl Statement {
     }
 }
 
-/// Identifies the account and the LLM model for which the vendor stated the size of a limit.
+/// Identifies the account and the LLM model for which the vendor stated the amount of a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FigureSource {
     /// Identifies the vendor account that the reported amount applies to. This is the key, consumer or subject that the limit
@@ -58,11 +59,8 @@ impl StatedAmounts {
         self.0.is_empty()
     }
 
-    /// Records the size of the limit that the vendor stated for one account and LLM model (`source`). Returns the size to
-    /// enforce.
-    ///
-    /// To compute that size, it takes the highest stated size of each account (key, consumer or subject), and then the minimum
-    /// over all accounts.
+    /// Records the amount that the vendor stated for one account and LLM model (`source`). Returns the amount to enforce: each
+    /// account counts with its highest amount, and the lowest account wins.
     pub fn note(&mut self, source: &FigureSource, amount: u64, now: ClusterTime) -> u64 {
         self.0.retain(|old| !old.is_replaced_by(source, amount) && now.since(old.at) < COUNTS_FOR);
         if self.0.len() >= STATEMENTS_MAX {

@@ -36,7 +36,7 @@ pub struct Owner {
     pub removed_at: u64,
 }
 
-/// A grant as JSON. Version 0.4.0 writes only the first four fields, and ignores the others.
+/// A grant as JSON. Tollgate 0.4.0 writes only the first four fields, and ignores the others.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Record {
     pub format: u32,
@@ -52,7 +52,7 @@ pub struct Record {
     /// of the refresh in milliseconds.
     #[serde(default)]
     pub version: u64,
-    /// The Unix time of the last attempt to refresh, or else the time at which a proxy first saw the grant.
+    /// The Unix time in seconds of the last attempt to refresh, or else the time at which a proxy first saw the grant.
     #[serde(default)]
     pub tried_at: u64,
     /// Why that attempt has failed.
@@ -65,7 +65,7 @@ impl GrantId {
         GrantId(hex(&digest(&SHA256, first_refresh_token.as_bytes()).as_ref()[..16]))
     }
 
-    /// The number by which the cluster knows the grant.
+    /// The number that identifies the grant when a proxy claims its refresh in the cluster. It is a hash of this id.
     pub fn in_cluster(&self) -> u64 {
         let hash = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes()), b"cluster");
         u64::from_le_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default())
@@ -100,10 +100,11 @@ impl Record {
         record
     }
 
-    /// Fills in the fields that version 0.4.0 leaves out. `written_at` is the Unix time of its file.
+    /// Fills in the fields that Tollgate 0.4.0 leaves out. `written_at` is the Unix time of its file.
     pub fn fill_in_missing_fields(&mut self, id: &GrantId, written_at: u64) {
-        // Recognize a record of version 0.4.0 by its missing id.
-        if self.id != *id {
+        // Tollgate 0.4.0 writes no id.
+        let is_old_record = self.id != *id;
+        if is_old_record {
             self.tried_at = self.access.as_ref().map_or(written_at, |token| token.requested_at);
             let has_first_token = GrantId::of(&self.refresh_token) == *id;
             self.id = id.clone();
@@ -112,7 +113,7 @@ impl Record {
         }
     }
 
-    /// Takes in the result of a refresh that began at the Unix time `began`.
+    /// Takes in the result of a refresh that began at the Unix time `began`, in seconds.
     pub fn update(&mut self, issued: &IssuedTokens, settings_fingerprint: String, began: u64) {
         let IssuedTokens { access, refresh_token } = issued;
         if let Some(token) = refresh_token.as_ref().filter(|token| **token != self.refresh_token) {

@@ -40,6 +40,7 @@ pub struct Vault {
     directory: Directory,
     /// The shared store. `None` if the records are kept in files.
     table: Option<Arc<dyn GrantTable>>,
+    /// Says which tenants have been removed, so that their records are not restored from memory.
     tenants: Arc<Tenants>,
     /// Set once the proxy has checked that it can write to the directory.
     is_prepared: OnceLock<()>,
@@ -125,7 +126,8 @@ impl Vault {
         }
 
         let mut by_id = HashMap::new();
-        for bytes in table.records(None).await? {
+        let all_grants = None;
+        for bytes in table.records(all_grants).await? {
             if let Some(record) = self.parse_or_warn(&bytes) {
                 by_id.insert(record.id.clone(), record);
             }
@@ -155,6 +157,7 @@ impl Vault {
     }
 
     /// Lists the grants whose record in the store is older than the record that this proxy saved. Also prunes `recently_saved`.
+    /// A missing record counts as version 0, which has the refresh token that the operator configured.
     fn lost_records(&self, stored: &HashMap<GrantId, Record>) -> Vec<GrantId> {
         let mut recently_saved = self.recently_saved.lock();
         recently_saved.retain(|_, (saved_at, record)| {
@@ -235,6 +238,7 @@ impl Vault {
         table: &dyn GrantTable,
         id: &GrantId,
     ) -> Result<LockedGrant<'_>, LockError> {
+        // The outer error is a failure of the store. The inner error says who has the lock.
         let (row, bytes) = table.try_lock(id.to_string()).await?.map_err(LockError::Busy)?;
         let stored = parse_locked_row(&bytes)?;
         let mut locked = LockedGrant { vault: self, place: LockedStorage::Row(row), record: stored };

@@ -1,4 +1,5 @@
 //! A connection to PostgreSQL. Statements are collected, and sent together with the next query or the commit.
+//! A *run* is one execution of a statement, with its own list of parameter values.
 //!
 //! **Invariant:** nothing outlasts a transaction: no setting, no lock and no prepared statement. A pooler in transaction mode gives
 //! the server's connection to other applications in between.
@@ -124,7 +125,8 @@ impl Postgres {
     /// After an error, returns whether an expectation has caused it. The transaction is then rolled back, and the connection is usable.
     pub fn recover_from_expectation(&mut self) -> bool {
         self.is_in_transaction = false;
-        mem::take(&mut self.has_missed_expectation) && self.define("ROLLBACK").is_ok()
+        let has_missed_expectation = mem::take(&mut self.has_missed_expectation);
+        has_missed_expectation && self.define("ROLLBACK").is_ok()
     }
 
     /// Inserts rows that have a value for each column of the table, and waits for the server.
@@ -286,6 +288,7 @@ impl Database for Postgres {
         Ok(())
     }
 
+    /// Sends `sql` at once, without adding BEGIN or COMMIT. So this file also uses it for savepoints and rollbacks.
     fn define(&mut self, sql: &str) -> Result<()> {
         self.flush()?;
         let sql = sql.replace("SERIAL_KEY", "BIGINT PRIMARY KEY").replace("-- PostgreSQL:", "");
@@ -312,6 +315,7 @@ impl Database for Postgres {
 
     /// A pooler keeps the server process of a dead proxy, so that proxy counts as connected until its heartbeats are missed.
     fn is_connected(&mut self, proxy: i64) -> Result<bool> {
+        // `backend` is the pid of the server process that `announce` has recorded, or 0 if it has recorded none.
         let select = "SELECT id FROM tollgate_proxies WHERE id = $1 AND (backend = 0 OR backend IN (SELECT pid FROM pg_stat_activity))";
         Ok(!self.query(select, values![proxy])?.is_empty())
     }
