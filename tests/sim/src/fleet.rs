@@ -32,6 +32,7 @@ const WORKERS: u64 = 3;
 /// The lease of a fleet's slots, which is far longer than a call.
 const SLOT_LEASE: Nanos = Nanos::from_secs(8);
 
+const ALWAYS_PER_MILLE: u64 = 1_000;
 const NANOS_PER_MS: u64 = 1_000_000;
 
 /// A group of workers with a vendor account that no other simulated client uses.
@@ -201,7 +202,8 @@ impl Fleet {
         let mut resource = self.definition(resource_number);
         let SlidingWindow { amount, period, .. } = self.settings().window;
         let period = Nanos(period.0 / 5);
-        let burst = limit("burst", LimitKind::SlidingWindow(SlidingWindow::new(amount, period, 10)));
+        let resolution = 10;
+        let burst = limit("burst", LimitKind::SlidingWindow(SlidingWindow::new(amount, period, resolution)));
         resource.limits.push(burst);
         resource.dispatch_tolerance = Nanos(period.0 / 20);
         resource
@@ -225,6 +227,7 @@ impl Fleet {
         // Choose the pause that yields `load_percent` of the limit. The 3/2 is there because actual pauses vary from one to
         // two times this value.
         let pause_ms = WORKERS * period_ms * 100 / (load_percent * window.amount * 3 / 2);
+        // A worker holds its permit while it waits for the response.
         let hold_ms = response_time_max.0 / NANOS_PER_MS;
         let mut workers = Vec::new();
         for index in 0..WORKERS {
@@ -291,6 +294,8 @@ impl Fleet {
     /// Draws the settings from the fleet's seed, so every call returns the same values.
     fn settings(&self) -> AccountSettings {
         let mut random = Random::new(self.seed, "terms");
+        // The tolerance and the response time are fractions of the period: a divisor of 20 gives a twentieth.
+        //
         // On a shared account, calls are short and periods long, so that each response arrives before the
         // next grant.
         let (periods_ms, tolerance_divisors, response_time_divisor) = match self.account {
@@ -341,7 +346,8 @@ impl Fleet {
         };
         let pause_ms = 500;
         let hold_ms = *random.pick(&[600, 1_500, 9_000]);
-        let behaviour = ClientBehaviour { renews: 1_000, ..ClientBehaviour::well_behaved(pause_ms, hold_ms) };
+        let behaviour =
+            ClientBehaviour { renews: ALWAYS_PER_MILLE, ..ClientBehaviour::well_behaved(pause_ms, hold_ms) };
         vec![Worker { job, behaviour }; WORKERS as usize]
     }
 

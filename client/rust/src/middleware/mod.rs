@@ -1,7 +1,7 @@
 //! A middleware that runs reqwest's requests under permits.
 //!
 //! `handle` gives the limiter a function that makes one try: it sends a copy of the request, and `examine` builds the feedback for
-//! the cluster from the response. The limiter acquires the permits and decides on retries.
+//! the cluster from the response. The client's [`Limiter`](crate::Limiter) acquires the permits and decides on retries.
 
 mod body;
 mod examine;
@@ -127,6 +127,7 @@ impl Middleware for PermitMiddleware {
             rules.prepare_request(copy.expect("a request that cannot be cloned is not retried"), permit)
         };
 
+        // Send with the HTTP client from `sending_with`, or else through the rest of the middleware chain.
         let result = if let Some(sender) = self.sender.clone() {
             // Each try owns all that it needs, so that it can finish in the background.
             let bodies_of = self.bodies_of.clone();
@@ -136,10 +137,10 @@ impl Middleware for PermitMiddleware {
                 let sender = sender.clone();
                 let bodies_of = bodies_of.clone();
                 let mut extensions = extensions.clone();
-                let write_target = written_url(&request);
+                let url_if_write = written_url(&request);
                 async move {
                     let response = sender.execute_with_extensions(request, &mut extensions).await?;
-                    examine(&bodies_of, write_target, response).await
+                    examine(&bodies_of, url_if_write, response).await
                 }
             };
             limiter.run_to_end(acquire, send).await.map(|returned| returned.value)
@@ -153,10 +154,10 @@ impl Middleware for PermitMiddleware {
                 let shared_extensions = &shared_extensions;
                 async move {
                     let mut extensions = mem::take(&mut *shared_extensions.lock());
-                    let write_target = written_url(&request);
+                    let url_if_write = written_url(&request);
                     let response = next.run(request, &mut extensions).await;
                     *shared_extensions.lock() = extensions;
-                    examine(&self.bodies_of, write_target, response?).await
+                    examine(&self.bodies_of, url_if_write, response?).await
                 }
             };
             let result = limiter.call_returning_refusals(acquire, send).await;

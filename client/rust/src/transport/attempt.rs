@@ -2,6 +2,9 @@
 //!
 //! Start at [`call_with_long_poll`]. It picks a node, and passes a [`Try`] to the caller's function, which sends the request. After
 //! a failure, [`record_failure`] updates the choice of node, and [`RetryState`] decides whether the [`RetryBudget`] allows a retry.
+//!
+//! Over HTTP/1.1, a long wait in the cluster's queue is split into shorter tries, the *long polls*. A request's [`TrafficClass`]
+//! selects its connection, so that a release never waits behind queued permit requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -140,8 +143,8 @@ where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let RetryBudget { requested_at, traffic_class, repeat, .. } = budget;
-    let ends_at = budget.end();
-    let may_wait_until = budget.may_wait_until();
+    let deadline = budget.end();
+    let queue_wait_ends_at = budget.may_wait_until();
     let mut retries = RetryState {
         backoff: budget.backoff.build(),
         earlier_try_may_have_run: false,
@@ -157,10 +160,10 @@ where
             let taking = nodes.network.connection_limiter.take(
                 traffic_class,
                 long_poll.as_deref_mut(),
-                may_wait_until,
+                queue_wait_ends_at,
             );
             // Boxed, so that this future, which only HTTP/1.1 needs, does not enlarge the future of every call.
-            let Ok(taken) = Box::pin(time::timeout_at(ends_at, taking)).await else {
+            let Ok(taken) = Box::pin(time::timeout_at(deadline, taking)).await else {
                 let may_have_changed_state = retries.earlier_try_may_have_run && repeat != Repeat::ReadOnly;
                 return Err(RpcFailure::without_connection(may_have_changed_state));
             };

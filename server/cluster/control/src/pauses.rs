@@ -4,6 +4,8 @@
 //! `Retry-After` is over, or else for up to 5 s. If the streak spans three endpoints, it pauses their whole group, which is
 //! usually all calls with the same API key.
 //!
+//! The rules read [`Evidence`]: the recent attempts of an endpoint or a group. A *stated wait* is one that the vendor has asked for.
+//!
 //! An endpoint is *broken* if it fails while other endpoints work, and no rate limit explains that. Its pause delays only
 //! retries.
 //!
@@ -24,11 +26,11 @@ use crate::{
 /// This many different calls must fail in a row to pause their endpoint, and this many endpoints to pause their whole group.
 const STREAK_MIN: usize = 3;
 
-/// The bounds of the delay before the next probe. The delay is as long as the failures have lasted so far.
+/// The bounds of the delay from a failure to the first probe. The delay is as long as the failures have lasted so far.
 const PROBE_DELAY_MIN: Nanos = Nanos::from_millis(250);
 const PROBE_DELAY_MAX: Nanos = Nanos::from_secs(5);
 
-/// The bounds of the gap between two probes, which is twice the duration of the failed attempt. The lower bound leaves time to
+/// The bounds of the gap between later probes, which is twice the duration of the failed attempt. The lower bound leaves time to
 /// write the renewed pause to the log after a probe fails.
 const PROBE_GAP_MIN: Nanos = Nanos::from_millis(50);
 const PROBE_GAP_MAX: Nanos = Nanos::from_secs(30);

@@ -48,8 +48,7 @@ fn main() {
     // Measure recovery.
     drop(log);
     let began = clock::monotonic();
-    // `open` returns the log and what it has recovered from the disk.
-    let entry_count = dir.open().1.entries.len();
+    let entry_count = dir.count_recovered_entries();
     let millis = clock::monotonic().saturating_sub(began).0 as f64 / 1e6;
     println!("| read {entry_count} entries at a start | {millis:.0} ms | | |");
 }
@@ -60,6 +59,11 @@ struct BenchDir(tempfile::TempDir);
 impl BenchDir {
     fn new() -> BenchDir {
         BenchDir(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the disk"))
+    }
+
+    fn count_recovered_entries(&self) -> usize {
+        let (_, recovered) = &self.open();
+        recovered.entries.len()
     }
 
     fn open(&self) -> (Journal<EngineFiles>, Recovered) {
@@ -101,10 +105,11 @@ fn compare_with_plain_file(case: &str, dir: &BenchDir, log: &mut impl LogStore, 
     let log_time = sort_for_median(&mut log_times);
     let plain_time = sort_for_median(&mut plain_times);
     let ratio = sort_for_median(&mut ratios);
+    // `ratios` is now sorted.
+    let least = ratios[0];
+    let greatest = ratios[ROUNDS - 1];
     println!(
-        "| write and sync an entry of {ENTRY_BYTES} bytes {case}, p50 | {log_time:.0} µs | {plain_time:.0} µs | {ratio:.2} ({:.2} to {:.2}) |",
-        ratios[0],
-        ratios[ROUNDS - 1],
+        "| write and sync an entry of {ENTRY_BYTES} bytes {case}, p50 | {log_time:.0} µs | {plain_time:.0} µs | {ratio:.2} ({least:.2} to {greatest:.2}) |"
     );
 }
 

@@ -45,7 +45,7 @@ pub use self::{
     store_move::{MovedStore, StoreMove},
 };
 use tollgate_net::{
-    ports::{CALLERS, Port, WATCHERS},
+    ports::{CALLERS, Port, WATCHERS as MONITORING},
     threads::{self, ThreadPool},
     tls::{LiveTls, PortTls, TlsMetrics, material::Callers},
     traces::{Collector, Traces},
@@ -174,7 +174,7 @@ impl ProxyServer {
         let mut tasks = Vec::new();
         let tls = start_tls("--tls", CALLERS.name, setup.tls.tls.clone(), &tls_metrics, &mut tasks)?;
         let tls_http =
-            start_tls("--tls-http", WATCHERS.name, setup.tls.tls_http.clone(), &tls_metrics, &mut tasks)?;
+            start_tls("--tls-http", MONITORING.name, setup.tls.tls_http.clone(), &tls_metrics, &mut tasks)?;
         let traces = start_traces(flags, &name)?;
 
         let pool = ThreadPool::with_tasks_per_round(threads::default_count(), TASKS_PER_ROUND)
@@ -211,7 +211,7 @@ impl ProxyServer {
     fn serve_monitoring(&mut self, service: MonitoringService, listener: TcpListener) {
         let routes = Routes::from(service.routes);
         let refused = self.callers.refused.clone();
-        let port = Port::serve(WATCHERS, listener, service.tls, routes, &self.callers.threads, refused);
+        let port = Port::serve(MONITORING, listener, service.tls, routes, &self.callers.threads, refused);
         self.monitoring_port = Some(port);
     }
 
@@ -264,6 +264,7 @@ impl ProxyServer {
         let drain = self.setup.flags.drain.map_or(default, |drain| drain.0);
         info!(?drain, "shutting down");
         self.draining.cancel();
+        // Signing off keeps the cluster from taking this shutdown for a crash.
         tokio::join!(sleep(drain), self.proxy.sign_off());
 
         // Let the calls in flight finish. Calls that still wait for a permit are refused after `WAITS_END_AFTER`. The shutdown
@@ -282,6 +283,7 @@ impl ProxyServer {
         // Finish the OAuth refreshes before leaving the store, because they save their new tokens there.
         self.proxy.finish_refreshes().await;
         if let Some(deferred) = &self.deferred {
+            // Let other proxies take over the deferred calls at once.
             let _ = timeout(WAITS_END_AFTER, deferred.leave(&self.proxy)).await;
         }
     }

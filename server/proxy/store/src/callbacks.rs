@@ -1,6 +1,6 @@
 //! The results that are still to be delivered to a callback URL.
 //!
-//! The column `callback_at` holds the time at which the next delivery is due, or 0 if none is. `callback = 1` means pending.
+//! The column `callback_at` holds the time at which the next delivery is due, or 0 if none is.
 
 use std::time::Duration;
 
@@ -75,6 +75,7 @@ impl Store {
                 Delivery::RetryIn(delay) => (CallbackState::Pending, change.now + millis(delay)),
                 Delivery::Abandoned => (CallbackState::Failed, NEVER_DUE),
             };
+            // Update only a callback that is still pending (`callback = 1`) for the same result (`finished_at`).
             change.database.execute(
                 "UPDATE tollgate_calls SET callback = $3, callback_at = $4 WHERE seq = $1 AND finished_at = $2 AND callback = 1",
                 values![callback.id.seq, callback.finished_at, state as i64, next_at],
@@ -111,7 +112,7 @@ fn claim(change: &mut Change<'_>, due: Vec<DueCallback>, lease: Duration) -> Res
     for DueCallback { id, webhook } in due {
         let Some(call) = calls.iter().find(|call| call.id == id) else { continue };
         // Another proxy may have claimed or delivered the callback since it was read.
-        let is_still_due = call.callback_at > 0 && call.callback_at <= change.now;
+        let is_still_due = call.callback_at > NEVER_DUE && call.callback_at <= change.now;
         if !is_still_due {
             continue;
         }

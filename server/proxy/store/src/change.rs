@@ -2,6 +2,7 @@
 //!
 //! * The call's *line* (its queue) and its team keep counts of their calls.
 //! * If the call is part of a *chain* of ordered writes, the next write is `blocked` until this call has finished.
+//!   As an exception, a later write may *overtake* a failing write: it is tried ahead of its turn.
 //!
 //! [`Change::save`] writes the call's row at once, and only notes these effects. [`Change::apply_side_effects`] applies them
 //! before the commit, once for each line and chain.
@@ -23,6 +24,9 @@ use crate::{
     sql::{Database, Value, values},
 };
 
+/// The `chain` of a call that is not ordered with other calls.
+const NO_CHAIN: i64 = 0;
+
 /// The final state of a call, with its encrypted result.
 #[derive(Clone)]
 pub struct FinalState {
@@ -38,6 +42,8 @@ pub struct Change<'a> {
     pub database: &'a mut dyn Database,
     pub shared: &'a Shared,
     pub now: Millis,
+
+    // Other modules set the next four fields, which concern the whole store.
     /// The number of attempts that the store has ever begun, if this transaction has raised it.
     pub attempts: Option<i64>,
     /// Whether this transaction has changed the store's key.
@@ -46,6 +52,7 @@ pub struct Change<'a> {
     pub has_resumed_refreshes: bool,
     /// The id of the last tenant that was checked for an old key. The writer keeps it only if this transaction commits.
     pub last_resealed_tenant: i64,
+
     /// The changes to each line's counts that are not written yet.
     deltas: BTreeMap<LineId, LineDelta>,
     /// The chains that may have lost their first call.
@@ -69,10 +76,10 @@ impl<'a> Change<'a> {
 
     /// Reads the calls with these ids that exist. Each is returned once, because saving a row twice would count its change twice.
     pub fn calls(&mut self, ids: &[CallId]) -> Result<Vec<CallRow>> {
-        let runs = BTreeSet::from_iter(ids).into_iter().map(CallId::as_values).collect();
+        let id_values = BTreeSet::from_iter(ids).into_iter().map(CallId::as_values).collect();
         let found = self
             .database
-            .look_up(select_calls!("FROM tollgate_calls WHERE seq = $1 AND nonce = $2"), runs)?;
+            .look_up(select_calls!("FROM tollgate_calls WHERE seq = $1 AND nonce = $2"), id_values)?;
         Ok(found.into_iter().flatten().map(|mut row| CallRow::read(&mut row)).collect())
     }
 
@@ -103,7 +110,7 @@ impl<'a> Change<'a> {
 
     /// Replaces the row `before` with `after`.
     pub fn save(&mut self, before: &CallRow, mut after: CallRow) -> Result<()> {
-        // A call that is tried ahead of a failing earlier write gets one attempt. Then the chain returns to its order.
+        // An overtaking call gets one attempt. Then the chain returns to its order.
         if before.is_overtaking() && after.state != State::Sending {
             self.end_overtaking(before, &mut after)?;
             self.chains_to_unblock.insert(after.chain);
@@ -113,7 +120,7 @@ impl<'a> Change<'a> {
         let delta = self.deltas.entry(after.line).or_default();
         delta.count_update(before, &after, self.now);
         let is_finished_or_reopened = before.state.is_open() != after.state.is_open();
-        let is_in_chain = after.chain != 0;
+        let is_in_chain = after.chain != NO_CHAIN;
         if is_in_chain && is_finished_or_reopened {
             self.chains_to_unblock.insert(after.chain);
         }
@@ -157,6 +164,7 @@ impl<'a> Change<'a> {
         state: State,
     ) -> Result<()> {
         let settings = &self.shared.settings;
+        // A dead letter is a call that has failed, or whose outcome is unknown.
         let keep = if state.is_dead() { settings.keep_dead_letters } else { settings.keep_results };
         after.state = state;
         after.finished_at = self.now;

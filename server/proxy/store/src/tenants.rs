@@ -27,13 +27,24 @@ const TENANTS_MAX: i64 = 200_000;
 /// The rows that one read returns, and the calls that one transaction changes.
 const BATCH_MAX: i64 = 500;
 
+/// The inclusive ranges of states that `forget_calls` handles, in this order.
+const FORGET_ORDER: [(State, State); 4] = [
+    // Erase old cancelled calls first, so that the calls that the next step cancels stay visible.
+    (State::Cancelled, State::Cancelled),
+    // Cancel the unfinished calls. This range includes `Sending`.
+    (State::Waiting, State::Blocked),
+    // Erase results last, because a call in flight can still produce a result until it is cancelled.
+    (State::Succeeded, State::Succeeded),
+    (State::Failed, State::Unknown),
+];
+
 /// A tenant as it was last connected or removed.
 pub struct TenantRow {
     /// The tenant's resource, such as `hubspot/acme` for the template `hubspot/*`.
     pub name: String,
     /// The version of its last change.
     pub version: i64,
-    /// The version of its last removal, or 0.
+    /// The version of its last removal, or 0 if it was never removed.
     pub removed_at: i64,
     /// Its secrets. [`Error::Damaged`] if they cannot be decrypted.
     pub secrets: Result<Bytes>,
@@ -62,7 +73,7 @@ impl Store {
             // Use at least the current time as the version, so that versions keep growing even after an old backup is restored.
             let version = change.now.max(latest_version + 1);
             if other_tenants >= TENANTS_MAX {
-                // An error here would also fail the other writes that share this transaction.
+                // `None` becomes `Error::Full` below. An error here would also fail the other writes that share this transaction.
                 return Ok(None);
             }
             let never_removed: i64 = 0;
@@ -116,6 +127,8 @@ impl Store {
 
     /// Stops a line whose tenant has no credential, until a person resumes it. Returns whether the line has got that hold.
     pub async fn hold_without_credential(&self, line: LineId) -> Result<bool> {
+        // The new hold replaces only `PAUSED`, or the empty hold of a running line.
+        //
         // A store that looks like a restored backup holds all its lines. If that proves to be a false alarm, each line gets its
         // `earlier_hold` back, so set that column too.
         let hold = "UPDATE tollgate_lines SET hold = CASE WHEN hold IN ('', 'PAUSED') THEN $2 ELSE hold END, earlier_hold = $2
@@ -133,15 +146,7 @@ impl Store {
         let all = self.reader.read(lines::all).await?.into_iter();
         let lines: Vec<_> = all.filter(|line| is_selected(&line.labels)).map(|line| line.id).collect();
         let mut cancelled = 0;
-        // Go through ranges of states. Erase old cancelled calls first, so that the calls cancelled here stay visible. Erase
-        // results last, because a call in flight can still produce a result until it is cancelled.
-        for (first_state, last_state) in [
-            (State::Cancelled, State::Cancelled),
-            // This range includes `Sending`.
-            (State::Waiting, State::Blocked),
-            (State::Succeeded, State::Succeeded),
-            (State::Failed, State::Unknown),
-        ] {
+        for (first_state, last_state) in FORGET_ORDER {
             for &line in &lines {
                 let calls = self.forget_in_batches(line, first_state, last_state).await?;
                 if first_state.is_open() {
@@ -188,6 +193,7 @@ fn forget_batch(change: &mut Change<'_>, line: LineId, first_state: State, last_
 
 fn cancel_and_erase_body(change: &mut Change<'_>, call: &CallRow) -> Result<()> {
     let seq = call.id.seq;
+    // An idempotency key of 0 means that the call has none.
     change.database.execute("UPDATE tollgate_calls SET idempotency_key = 0 WHERE seq = $1", values![seq])?;
     change
         .database

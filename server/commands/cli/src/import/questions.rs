@@ -1,5 +1,8 @@
 //! Asks the user of `tollgate import` whether to send rows that may have been sent before. There is one question for each kind
 //! of risk. The answer comes from a flag such as `--yes`, or from the terminal.
+//!
+//! The [`Plan`] has an entry for each row. A risky entry has a *doubt*: its [`Risk`], and a safe action in place of sending it.
+//! In the texts, a row is *handed over* when the proxy has stored its call, and a *key* is that call's idempotency key.
 
 use std::{
     collections::BTreeMap,
@@ -72,7 +75,8 @@ pub fn ask(plan: &mut Plan, args: &Args) -> Result<Vec<Question>, Failure> {
     Ok(open)
 }
 
-/// Keeps the rows that a question is about from being sent.
+/// Keeps the rows that a question is about from being sent. `OtherCredential` needs no change, because its rows are
+/// already planned as `Action::SentEarlier`.
 fn apply_safe_actions(plan: &mut Plan, topic: Topic) {
     for entry in &mut plan.entries {
         if let Some(doubt) = entry.doubt

@@ -1,5 +1,8 @@
 //! Reads a vendor's response with the profile of that vendor: the part of its preset that describes its responses.
 //!
+//! The result has two parts. The *verdict* says whether the vendor performed the call, and why it failed. The *report* has the
+//! figures on limits and costs. A client may send its own verdict, which replaces the verdict that is judged here.
+//!
 //! Clients forward responses as they received them through proxies and CDNs, with dozens of headers, bodies of any size, and
 //! undefined statuses. No such input makes a release fail, because the slot would then be held until its lease expires, and the
 //! feedback would be lost. Headers that the profile does not name are ignored, and input beyond the bounds is dropped.
@@ -98,15 +101,15 @@ impl<'a> ParsedResponse<'a> {
         let request = Request::to(preset, &route);
         let head = VendorResponse { status, headers: &headers, codes: code.as_slice() };
         // A judgement combines the verdict on the call with the report on the limits.
-        let Judgement { verdict, credential, is_cause_named, mut report, .. } =
+        let Judgement { verdict: judged_verdict, credential, is_cause_named, mut report, .. } =
             verdict::judge(&request, Observed::Response { head, body: Some(&feedback.body), received_at });
         add_stated_costs(&mut report, feedback);
 
-        let has_evidence = has_evidence_against_credential(verdict, feedback, &request);
+        let has_evidence = has_evidence_against_credential(judged_verdict, feedback, &request);
         ParsedResponse {
             vendor: vendor.unwrap_or("the vendor"),
             is_by_preset: preset.is_some() || client_verdict.is_some(),
-            verdict: client_verdict.unwrap_or(verdict),
+            verdict: client_verdict.unwrap_or(judged_verdict),
             credential,
             is_cause_named,
             blames_credential: credential.is_some() || has_evidence,

@@ -1,4 +1,5 @@
 //! The body of a request. A small body is buffered in memory, and a large body is written to a [`Spool`], a temporary file.
+//! If it is too large even for that, or no file can be created, it stays unread on the caller's connection until it is sent.
 //!
 //! Memory and disk space come from shared budgets, the "capacities". `reserve(0)` starts an empty reservation, and `try_grow_to` grows
 //! it.
@@ -82,6 +83,7 @@ impl BufferKind {
         let is_too_large_for_routes = length.is_some_and(|length| length > route::BODY_BYTES_MAX as u64);
         let is_small = length.is_some_and(|length| length <= SMALL_BYTES as u64);
         let is_batch = route.settings.batch == Some(true);
+        // `usage` says how the vendor reports LLM tokens, so it marks a route that takes prompts.
         let is_prompt = route.settings.usage.is_some();
         if (is_batch && is_too_large_for_routes) || (is_prompt && !is_small) {
             BufferKind::PromptOrBatch
@@ -173,9 +175,9 @@ impl Upload {
     }
 
     /// Measures the LLM prompt in a body that is on disk, and so waits until all of it has arrived.
-    pub async fn measure_spooled(&mut self, form: Arc<UsageForm>) -> Result<(), Refusal> {
+    pub async fn measure_spooled(&mut self, usage: Arc<UsageForm>) -> Result<(), Refusal> {
         if matches!(self.content, Content::Spooled(_)) {
-            let mut reader = PromptReader::new(form);
+            let mut reader = PromptReader::new(usage);
             self.scan(|data| reader.feed(data)).await?;
             self.spooled_prompt = Some(Box::new(reader.finish()));
         }
@@ -201,11 +203,11 @@ impl Upload {
     }
 
     /// The body as an LLM prompt.
-    pub fn prompt(&self, form: &Arc<UsageForm>) -> Prompt {
+    pub fn prompt(&self, usage: &Arc<UsageForm>) -> Prompt {
         let Some(data) = self.data() else {
             return self.spooled_prompt.as_deref().cloned().unwrap_or_else(|| Prompt::of_length(self.length));
         };
-        let mut reader = PromptReader::new(form.clone());
+        let mut reader = PromptReader::new(usage.clone());
         reader.feed(data);
         reader.finish()
     }

@@ -1,8 +1,8 @@
 //! Cache invalidation for calls that change data. Once the caller has the response to a write, no proxy serves a response that
 //! was cached before that write.
 //!
-//! The write is reported to the cluster before it is sent, which suspends caching for the affected records, and again when it has
-//! ended. If the proxy dies in between, the suspension expires by itself.
+//! The write is reported to the cluster twice. The first report *announces* it before it is sent, which suspends caching for the
+//! affected records. The second says that it has ended. If the proxy dies in between, the suspension expires by itself.
 //!
 //! The cluster replies to each report with the record's cache version before and after it. That shows whether another write came
 //! in between, which the route setting `skip_repeats` needs to know.
@@ -52,6 +52,7 @@ pub struct Write {
     /// Whether the proxy may have told the cluster that this write has begun. The cluster then suspends caching, so the proxy
     /// must also tell it when the write ends.
     is_announced: bool,
+    /// Whether an attempt may have reached the vendor. Like `is_announced`, it is cleared once no further report is needed.
     was_sent: bool,
     /// The number of attempts of this write whose outcome is unknown, so that the vendor may still apply them.
     attempts_in_doubt: u32,
@@ -193,7 +194,7 @@ impl Write {
         self.is_announced || (self.was_sent && !is_uncached(&self.instance))
     }
 
-    /// Makes `needs_report` false.
+    /// Clears the two flags that `needs_report` reads, so that `drop` sends no report.
     fn skip_report_on_drop(&mut self) {
         self.is_announced = false;
         self.was_sent = false;
@@ -204,6 +205,7 @@ impl Write {
         self.invalidation(if self.attempts_in_doubt > 0 { APPLIED_WITHIN } else { Duration::ZERO })
     }
 
+    /// Builds a report that suspends caching for `in_flight_for`. Zero means that the write has ended.
     fn invalidation(&self, in_flight_for: Duration) -> Invalidation {
         Invalidation {
             prefixes: prefix::invalidated_by_write(self.records.as_deref(), &self.record_names),
@@ -215,7 +217,7 @@ impl Write {
 
 impl Drop for Write {
     fn drop(&mut self) {
-        // Keep later reads from sharing the response of a read that began before this write ended.
+        // `flights` has the reads in flight. They began before this write ended, so later reads must not share their responses.
         self.instance.flights.record_write();
         if self.needs_report() {
             tokio::spawn(report_until_applied(self.instance.clone(), self.final_invalidation()));

@@ -45,11 +45,11 @@ pub async fn describe(
         .identify(name.trim_end_matches("/*"), leaks::take_from_headers(&mut headers), deadline)
         .await?;
     // There is no bearer if the caller has sent no token, and the proxy requires none.
-    let is_allowed = bearer.is_none_or(|bearer| bearer.token.allowed);
+    let has_rights_for_name = bearer.is_none_or(|bearer| bearer.token.allowed);
     let mut found = upstreams_serving(&upstreams, &name);
     found.retain(|(upstream, tenant)| {
         let is_name_incomplete = upstream.selector.by_model || (upstream.is_template() && tenant.is_none());
-        is_allowed || is_name_incomplete
+        has_rights_for_name || is_name_incomplete
     });
     if found.is_empty() {
         return Err(unknown_upstream(&upstreams, &name, context.settings.require_tokens));
@@ -67,7 +67,8 @@ pub async fn describe(
     Ok(response)
 }
 
-/// The upstreams with this resource or path, or else the templates of which `name` is a tenant, each with that tenant.
+/// Finds the upstreams whose resource or path is `name`, and returns them without a tenant. If there are none, reads the last
+/// segment as a tenant: `hubspot/acme` gives the upstreams of `hubspot/*`, each with `Some("acme")`.
 fn upstreams_serving<'a>(upstreams: &'a Upstreams, name: &'a str) -> Vec<(&'a Upstream, Option<&'a str>)> {
     let has_name = |upstream: &Upstream, name: &str| {
         let path_without_slash = upstream.prefix.get(1..);

@@ -10,6 +10,9 @@ use crate::{
     state::{Permit, ResourceState},
 };
 
+/// The cost that the statistics assume if no limit has recorded the cost of a call.
+const DEFAULT_COST: u64 = 1;
+
 #[derive(Debug, Default)]
 pub(crate) struct LastEntry {
     /// The circuit breakers that the log entry opened or closed.
@@ -37,7 +40,7 @@ impl LastEntry {
         self.changed_instances.clear();
     }
 
-    /// Notes the amounts that a grant takes from quotas.
+    /// Notes the amounts that a grant takes from quotas. Each demand is the amount that the request needs from one limit.
     pub fn record_quota_usage(
         &mut self,
         acquire: &Acquire,
@@ -112,7 +115,7 @@ pub(crate) fn granted_call(
         let limit = &definition.limits[demand.limit];
         demand.fits && limit.dimension.is_none() && limit.kind.concurrency().is_none()
     };
-    let cost = demands.iter().find(debits_plain_cost).map_or(1, |demand| demand.amount);
+    let cost = demands.iter().find(debits_plain_cost).map_or(DEFAULT_COST, |demand| demand.amount);
     CallChange {
         resource: acquire.resource.clone(),
         consumer: acquire.consumer.clone(),
@@ -134,12 +137,7 @@ pub(crate) fn released_call(
     log_version: LogVersion,
 ) -> Option<CallChange> {
     let outcome = release.outcome;
-    // Treat `Unknown` with a cost of 0 as an unused permit, from log version 5 on. The proxy returns permits in this way,
-    // because the limiter can take `NotSent` as a sign that workers are too slow.
-    let is_unused = outcome == CallOutcome::Unknown
-        && release.cost == Some(0)
-        && log_version >= LogVersion::HISTORY_OMITS_UNUSED_PERMITS;
-    let was_sent = outcome != CallOutcome::NotSent && !is_unused;
+    let was_sent = outcome != CallOutcome::NotSent && !returns_unused_permit(release, log_version);
     let actual_cost = if was_sent { debited_cost(state, permit) } else { 0 };
     let cost_change = actual_cost.cast_signed() - cost_at_grant.cast_signed();
     // A failure that was reported before the release is already counted.
@@ -160,7 +158,15 @@ pub(crate) fn released_call(
     })
 }
 
-/// The cost that a permit debited, read from its first rate limit without a dimension. Returns 1 if it debited no such limit.
+/// Whether the release has the outcome `Unknown` and a cost of 0, which means "unused" from log version 5 on. The proxy returns
+/// permits in this way, because the limiter can take `NotSent` as a sign that workers are too slow.
+fn returns_unused_permit(release: &Release, log_version: LogVersion) -> bool {
+    release.outcome == CallOutcome::Unknown
+        && release.cost == Some(0)
+        && log_version >= LogVersion::HISTORY_OMITS_UNUSED_PERMITS
+}
+
+/// The cost that a permit debited, read from its first rate limit without a dimension.
 pub(crate) fn debited_cost(state: &ResourceState, permit: &Permit) -> u64 {
     for debited in &permit.debits {
         if let Some(index) = state.position(debited.limit)
@@ -169,7 +175,7 @@ pub(crate) fn debited_cost(state: &ResourceState, permit: &Permit) -> u64 {
             return debited.debit.amount();
         }
     }
-    1
+    DEFAULT_COST
 }
 
 /// Whether the call was sent and did not succeed.

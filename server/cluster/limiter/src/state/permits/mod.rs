@@ -26,7 +26,7 @@ pub(crate) const MAX_SETTLEABLE_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1
 /// Documented in the public API.
 pub(crate) const MAX_LEASED_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
-/// Quotas of teams count permits, so all permits weigh the same.
+/// How much a permit counts against the quota of its team, the group of access tokens that requested it.
 const WEIGHT_PER_PERMIT: u64 = 1;
 
 /// All stored permits, indexed by their expiry.
@@ -35,7 +35,7 @@ const WEIGHT_PER_PERMIT: u64 = 1;
 /// times, so that operators can see who holds them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Permits {
-    /// Permits with a lease. Records are large, so they are stored behind a pointer to make shifting them within a chunk cheap.
+    /// Permits with a lease. Records are large, so they are stored behind a pointer that the map can move cheaply.
     #[n(0)]
     leased: CowMap<PermitId, Shared<Permit>>,
     /// Permits without a lease. They have a separate map so that the oldest is easy to find for eviction.
@@ -131,6 +131,7 @@ impl Permits {
         }
     }
 
+    /// Records the client's id for the permit's call, which all retries of that call share.
     pub(crate) fn note_call(&mut self, id: PermitId, call: CallId) {
         if let Some(permit) = self.get_mut(id) {
             permit.call_id = Some(call);

@@ -57,6 +57,7 @@ pub(crate) struct RequestIds {
     by_permit: CowMap<PermitId, RequestEntry>,
     /// An index of `by_permit` by the [`hash`] of the request id.
     by_hash: HashIndex,
+    /// An index of `by_permit` by team, a group of access tokens that share a quota. `RequestId::token` gives the team.
     by_team: TeamIndex<PermitId>,
 }
 
@@ -86,10 +87,11 @@ impl RequestIds {
     /// The grant that was made for this request id, unless its retention has passed.
     pub(crate) fn get(&self, id: &RequestId, now: ClusterTime) -> Option<&RememberedGrant> {
         // `seeded_bug!` is false unless a test enables this deliberate bug, which treats retries as new requests.
-        self.find(id, hash(id)).filter(|granted| !crate::seeded_bug!("no-dedupe") && !is_stale(granted, now))
+        self.find(id, hash(id))
+            .filter(|granted| !crate::seeded_bug!("no-dedupe") && !is_past_retention(granted, now))
     }
 
-    /// Stores the grant for a request id. If the id's access token then has more than `quota` ids, its oldest ids are evicted.
+    /// Stores the grant for a request id. If the id's team then has more than `quota` ids, its oldest ids are evicted.
     pub(crate) fn insert(&mut self, id: RequestId, granted: RememberedGrant, quota: u64, now: ClusterTime) {
         let hash = hash(&id);
         // Remove any expired entry with the same id that has not been evicted yet.
@@ -107,7 +109,7 @@ impl RequestIds {
 
     /// Records that the grant was returned to a retry of the request.
     pub(crate) fn note_replay(&mut self, id: &RequestId) {
-        // Check before mutating, so that a repeated retry does not copy a chunk that is shared with a snapshot.
+        // Check before mutating, so that a repeated retry does not copy a part of the map that it shares with a snapshot.
         let permit =
             self.find(id, hash(id)).filter(|granted| !granted.replayed).map(|granted| granted.permit);
         if let Some(entry) = permit.and_then(|permit| self.by_permit.get_mut(&permit)) {
@@ -150,11 +152,11 @@ impl RequestIds {
         self.by_permit.insert(permit, entry);
     }
 
-    /// Evicts the oldest ids while they are stale or there are more than `max`, a few at a time.
+    /// Evicts the oldest ids while they are past their retention or there are more than `max`, a few at a time.
     fn evict_oldest(&mut self, max: usize, now: ClusterTime) {
         for _ in 0..EVICTED_PER_INSERTION {
             let Some((&permit, entry)) = self.by_permit.first() else { return };
-            let must_evict = is_stale(&entry.granted, now) || self.by_permit.len() > max;
+            let must_evict = is_past_retention(&entry.granted, now) || self.by_permit.len() > max;
             if !must_evict {
                 return;
             }
@@ -219,7 +221,7 @@ impl<'b, C> Decode<'b, C> for RequestIds {
     }
 }
 
-fn is_stale(granted: &RememberedGrant, now: ClusterTime) -> bool {
+fn is_past_retention(granted: &RememberedGrant, now: ClusterTime) -> bool {
     now >= granted.granted_at + RETENTION
 }
 

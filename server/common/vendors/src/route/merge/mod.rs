@@ -9,6 +9,8 @@
 //!
 //! **Invariant:** a record counts as rejected only if the response says so. A record that the response omits is not rejected.
 //!
+//! A [`Pointer`] is a path into a JSON document, such as `/results`. A [`Template`] is a text with at most one variable.
+//!
 //! Bodies are handled as raw JSON, because parsing would round long numbers.
 
 mod read;
@@ -27,7 +29,7 @@ use super::{
 };
 use crate::Pointer;
 
-/// The name of the variable that holds a call's position in its batch.
+/// The name of the variable that holds a call's index in its batch.
 const PLACE: &str = "place";
 
 /// Merge rules cannot refer to query parameters.
@@ -77,7 +79,7 @@ struct Key {
     value: Variable,
     /// The number of leading characters that are compared. `None`: all.
     length: Option<usize>,
-    /// The position of the value in a result.
+    /// Where a result has the value. If no key says so, results are matched to calls by their order.
     at: Option<Pointer>,
     /// Where the response lists the values of rejected records.
     rejected_at: Option<Pointer>,
@@ -87,7 +89,7 @@ struct Key {
 #[derive(Clone, Debug)]
 struct Results {
     at: Pointer,
-    /// The position of a result's success flag, which is `true` or `false`.
+    /// Where a result has its boolean success flag. `None`: every listed result is a success.
     ok_at: Option<Pointer>,
     /// The status that a single call would have had.
     status: u16,
