@@ -3,6 +3,8 @@
 //! The retry loop in `tries.rs` calls this after each try. A release ends the permit and carries the vendor's response. A report
 //! carries the response without ending the permit. The cluster replies to both with its interpretation (`Understood`), such as
 //! whether the vendor refused the call and whether to retry.
+//!
+//! `Limiter` is the client's handle for making calls, not the cluster's state machine.
 
 use std::{sync::Arc, time::Duration};
 
@@ -72,6 +74,7 @@ pub(super) async fn report_answer(
     finished_try: FinishedTry<'_>,
 ) -> Option<Understood> {
     let Observation::Answered(answer) = finished_try.observation else { return None };
+    // A plain success is a 2xx without rate limit headers, error code or body, so there is nothing to interpret.
     if answer.is_plain_success() || !is_valid_status(answer.status()) {
         return None;
     }
@@ -92,6 +95,7 @@ pub(super) async fn release_after_try(
     shared_result: Option<ResultToShare>,
 ) -> Option<Understood> {
     let FinishedTry { observation, keeps_slots, .. } = finished_try;
+    // With `detaches_tries`, a try that has timed out keeps waiting for the vendor's response.
     let continues_in_background = keeps_slots && limiter.detaches_tries && permit.is_timed_out();
     if continues_in_background {
         // Report the timeout without a release. The background task releases the permit when the vendor responds.
@@ -229,6 +233,7 @@ fn may_be_refused(observation: &Observation) -> bool {
 ///   lost interpretation. The server recognises the permit id, so it does not count the failure twice.
 async fn send_release(release: Release, report: Option<Report>, needs_verdict: bool) -> Option<Understood> {
     match (release.try_send().await, report) {
+        // The permit had already ended, probably through an earlier try of this release.
         (Ok(Released { ended_before: true, .. }), Some(report)) if needs_verdict => send_report(report).await,
         (Ok(Released { understood: interpretation, .. }), _) => interpretation,
         (Err(Error::PermitEnded { .. }), Some(report)) => send_report(report).await,

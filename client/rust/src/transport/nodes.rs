@@ -105,12 +105,12 @@ impl Nodes {
         let is_any_encrypted = addresses.iter().any(|address| address.as_ref().starts_with(HTTPS));
         let scheme = if is_any_encrypted || security.expects_tls() { HTTPS } else { HTTP };
         let network = Arc::new(Network::new(security, runtimes));
-        let given = addresses.iter().map(|address| Node::new(address.as_ref(), scheme, &network));
-        let given: Vec<Node> = given.collect::<Result<_, _>>()?;
-        if given.is_empty() {
+        let parsed = addresses.iter().map(|address| Node::new(address.as_ref(), scheme, &network));
+        let configured: Vec<Node> = parsed.collect::<Result<_, _>>()?;
+        if configured.is_empty() {
             return Err(Error::invalid("nodes", "give at least one node, as host:port"));
         }
-        Ok(Nodes::from_nodes(given, scheme, network))
+        Ok(Nodes::from_nodes(configured, scheme, network))
     }
 
     /// Uses a single channel that the user supplied, and ignores leader addresses in responses.
@@ -148,7 +148,8 @@ impl Nodes {
 
         let chosen = choice.next_node(&self.configured).clone();
         for node in self.configured.iter().filter(|node| node.address != chosen.address) {
-            if choice.claim_ping(&node.address) {
+            let must_ping = choice.claim_ping(&node.address);
+            if must_ping {
                 self.network.runtimes.control.spawn(self.clone().ping_failed_node(node.clone()));
             }
         }
@@ -193,7 +194,7 @@ impl Nodes {
 
     /// The configured node that comes after `node`, or the first.
     pub(crate) fn node_after(&self, node: &Node) -> Node {
-        let position = self.configured.iter().position(|given| given.address == node.address);
+        let position = self.configured.iter().position(|other| other.address == node.address);
         self.configured[position.map_or(0, |position| position + 1) % self.configured.len()].clone()
     }
 
@@ -207,15 +208,18 @@ impl Nodes {
             return;
         }
 
-        let given = self.configured.iter().find(|node| *node.address == *leader_address).cloned();
+        let configured = self.configured.iter().find(|node| *node.address == *leader_address).cloned();
         // Ignore a hint that is not a valid address. That is harmless, because every node forwards requests to the leader.
-        let Some(leader) = given.or_else(|| Node::new(leader_address, self.scheme, &self.network).ok())
+        let Some(leader) = configured.or_else(|| Node::new(leader_address, self.scheme, &self.network).ok())
         else {
             return;
         };
         if !choice.has_failed(leader_address) {
             choice.leader = Some(leader);
-        } else if choice.claim_ping(leader_address) {
+            return;
+        }
+        let must_ping = choice.claim_ping(leader_address);
+        if must_ping {
             self.network.runtimes.control.spawn(self.clone().ping_failed_node(leader));
         }
     }

@@ -5,6 +5,9 @@
 //! requests are checked when the coalesced call that they wait for ends, or when they become the first of their flow, because
 //! they may not need the capacity that the line waits for.
 //!
+//! Two rules prevent starvation. A request that has waited for the resource's `ageing` time is *aged*, and can go before more
+//! urgent requests. And a request that two limits block in turn can reserve a place in both lines (`reservation.rs`).
+//!
 //! **Invariant:** a line that is not empty either has a pending check, or its next request has been checked and the line is due
 //! again when that request's obstacle clears.
 
@@ -197,7 +200,7 @@ impl Lines {
         queue.next(self.aged_cutoff)
     }
 
-    /// Adds the `contender` request to a wait line, which holds the requests that one limit or other obstacle blocks.
+    /// Adds a request to a wait line. A `Contender` is a request with the details that decide its place among the line's requests.
     pub fn insert(&mut self, line: &Line, contender: Contender) {
         let state = self.lines.entry(line.clone()).or_default();
         if let Some(sequence) = state.emptied_sequence.take() {

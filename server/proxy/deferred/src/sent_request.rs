@@ -18,6 +18,7 @@ pub struct SentRequest<'d> {
     pub call: Box<Call>,
     pub log_entry: AccessLogEntry,
     pub arrived: Instant,
+    /// The details of a failed attempt, including the cluster's advice on a retry.
     pub failure: Option<Box<Failure>>,
     pub judgement: Judgement,
     /// The vendor's response, or the proxy's error if there was none.
@@ -56,6 +57,7 @@ impl<'d> SentRequest<'d> {
             Ok(received) => Ok(Response::from_parts(received.head.clone(), full(Bytes::new()))),
             Err(refusal) => Err(refusal.clone()),
         };
+        // `conclude` updates the health check, the metrics and the access log, as for a call that was not deferred.
         let (response, _) = conclude(&upstream, (without_body, summary), log_entry, arrived);
 
         match answer {
@@ -77,7 +79,9 @@ impl<'d> SentRequest<'d> {
         if !is_plain_write || !self.is_success() || self.judgement.verdict != Verdict::SUCCESS {
             return None;
         }
-        let excerpt = error_excerpt(self.call.upload.data().unwrap_or_default(), &received.decoded()?)?;
+        // Fields of the response that only repeat the request do not count as errors.
+        let request_body = self.call.upload.data().unwrap_or_default();
+        let excerpt = error_excerpt(request_body, &received.decoded()?)?;
         Some(format!("the response looks like an error: {excerpt}"))
     }
 }

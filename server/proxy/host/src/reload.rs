@@ -111,8 +111,8 @@ impl ProxyServer {
     fn report_reload(&self, is_rejected: bool, on_reload: &impl Fn(Option<&str>)) {
         self.is_config_current.set((!is_rejected).into());
         self.proxy.set_config_rejected(is_rejected);
-        let is_unreported = is_rejected && self.proxy.upstreams().iter().next().is_none();
-        on_reload(is_unreported.then_some(&self.proxy.context.settings.name));
+        let cannot_report_rejection = is_rejected && self.proxy.upstreams().iter().next().is_none();
+        on_reload(cannot_report_rejection.then_some(&self.proxy.context.settings.name));
     }
 
     /// Switches to the upstreams of the command line and of the file with this text.
@@ -126,12 +126,13 @@ impl ProxyServer {
                     .to_owned(),
             );
         }
-        let addresses: Vec<_> = configs.iter().filter_map(|config| config.listen).collect();
+        let dedicated_addresses: Vec<_> = configs.iter().filter_map(|config| config.listen).collect();
         let load_tls = |authorities: Option<&Path>| {
             tls::connector(authorities).map(|connector| connector.config().clone())
         };
         let upstreams = self.proxy.prepare(configs.clone(), load_tls)?;
-        let listeners = self.callers.bind(&addresses)?;
+        // `callers` holds the ports on which the proxy accepts calls. An upstream may have a dedicated port.
+        let listeners = self.callers.bind(&dedicated_addresses)?;
         if let Some(resources) = &self.setup.resources {
             let file = self.setup.flags.config.as_deref().map(|file| (file, text.as_str()));
             let loading =
@@ -146,7 +147,7 @@ impl ProxyServer {
         }
         self.callers.retain(|listen_port| match listen_port {
             ListenPort::Shared => true,
-            ListenPort::Dedicated(address) => addresses.contains(address),
+            ListenPort::Dedicated(address) => dedicated_addresses.contains(address),
         });
         self.config_text = text;
         Ok(())

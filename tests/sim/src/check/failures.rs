@@ -15,7 +15,8 @@ use super::{
 };
 use crate::history::{History, Operation, Reply};
 
-/// Groups the attempts of one operation, because the log does not show which attempt took effect.
+/// Groups the attempts of one operation, because the log does not show which attempt took effect. In the history, each attempt
+/// is an `Operation` of its own.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum OperationKey<'a> {
     /// A request that has an id.
@@ -73,9 +74,9 @@ fn check_failures_have_no_effect(history: &History, operations: &[Operation], ve
         let Some(operation_key) = operation_key(step.command) else { continue };
         let Some(attempts) = attempts.get(&operation_key) else { continue };
         let max_effects = attempts.iter().filter(|operation| !has_failed(operation)).count();
-        let effects = effects.entry(operation_key.clone()).or_default();
-        *effects += 1;
-        if *effects == max_effects + 1 {
+        let effect_count = effects.entry(operation_key.clone()).or_default();
+        *effect_count += 1;
+        if *effect_count == max_effects + 1 {
             let evidence = attempts.iter().map(|operation| format!("{operation:?}"));
             let message = match max_effects {
                 0 => format!("{operation_key:?} was reported as a definite failure, but took effect"),

@@ -3,7 +3,7 @@
 //! **Guarantee:** in any interval T it grants at most `capacity + T · refill_amount / refill_period`.
 //!
 //! The state is `spent`, the amount that is missing from a full bucket. It is scaled so that one token is P = `refill_period` (in
-//! ns) units and each nanosecond refills `refill_amount` units, which avoids all division and rounding. A grant of cost c
+//! ns) *parts* and each nanosecond refills `refill_amount` parts, which avoids all division and rounding. A grant of cost c
 //! requires `spent + c · P ≤ capacity · P`.
 //!
 //! *Proof.* Let c₁…cₙ be granted at t₁ ≤ … ≤ tₙ. Between grants `spent` falls by at most `refill_amount` a nanosecond
@@ -23,7 +23,8 @@
 //! 3. That refill is at most the refill of a whole D (`kept_back`), and at most the total refill since the bucket was last full
 //!    for D (`refilled`). `in_use` adds the smaller of the two to `spent`.
 //!
-//! At most half of the capacity is kept back, because a small bucket would otherwise lose part of its rate.
+//! The amount kept back is the *safety margin*. It is at most half of the capacity, because a small bucket would otherwise lose
+//! some of its rate.
 
 use minicbor::{Decode, Encode};
 
@@ -38,7 +39,7 @@ use crate::model::{ClusterTime, Nanos, Stamp, TokenBucket};
 /// The state of a token bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TokenBucketCounter {
-    /// The amount that is missing from a full bucket at time `at`, in fractions of a token. Exceeds the capacity if the bucket is
+    /// The amount that is missing from a full bucket at time `at`, in parts. Exceeds the capacity if the bucket is
     /// overdrawn.
     #[n(0)]
     spent: u128,
@@ -54,8 +55,8 @@ pub struct TokenBucketCounter {
     /// The moments at which the bucket was closest to full, which cap the refunds of earlier debits.
     #[n(4)]
     dips: Dips,
-    /// The amount refilled since the bucket was last at rest, meaning full for a whole dispatch tolerance. It caps the capacity
-    /// that the bucket withholds for calls still on their way to the vendor. `None` if that withholding is turned off.
+    /// The amount refilled since the bucket was last at rest, meaning full for a whole dispatch tolerance. It caps the safety
+    /// margin. `None` if the bucket keeps no margin, as when budgets reserve shares of it: see `expect_late_calls`.
     #[n(5)]
     refilled: Option<u128>,
 }
@@ -68,8 +69,7 @@ pub(super) struct Params<'a> {
 }
 
 impl Params<'_> {
-    /// The capacity that the bucket withholds because recently granted calls may still be on their way to the vendor. It is the
-    /// amount that refills within one dispatch tolerance, but at most half of the capacity. The unit is fractions of a token.
+    /// The whole safety margin, in parts: the refill of one dispatch tolerance, but at most half of the capacity.
     fn kept_back(self) -> u128 {
         let Params { bucket, tolerance } = self;
         // Leave one token out, so that a bucket with a capacity of 1 withholds nothing.
@@ -95,7 +95,7 @@ impl TokenBucketCounter {
         self.refilled.is_some()
     }
 
-    /// The capacity that cannot be granted at `now`, in fractions of a token. It is the amount spent, plus a safety margin for
+    /// The capacity that cannot be granted at `now`, in parts. It is the amount spent, plus a safety margin for
     /// calls that may still be on their way to the vendor. Assumes no further debits before `now`.
     fn in_use(&self, params: Params, now: ClusterTime) -> u128 {
         // The margin only withholds tokens that were refilled, so a bucket that was at rest can grant its whole capacity at once.
@@ -122,8 +122,7 @@ impl TokenBucketCounter {
         self.spent.saturating_sub(refill_within(bucket, now.since(self.at)))
     }
 
-    /// The remaining capacity, in fractions of a token: 1 token is `refill_period` (in ns) of these parts. Negative if the bucket
-    /// is overdrawn.
+    /// The remaining capacity, in parts. Negative if the bucket is overdrawn.
     pub(super) fn parts_left(&self, bucket: &TokenBucket, now: ClusterTime) -> i128 {
         let capacity = scaled(bucket.capacity, bucket.refill_period).cast_signed();
         capacity - i128::try_from(self.spent_at(bucket, now)).unwrap_or(i128::MAX)
@@ -145,7 +144,7 @@ impl TokenBucketCounter {
         self.at
     }
 
-    /// Debits an amount that is given in fractions of a token (parts) instead of whole tokens.
+    /// Debits an amount that is given in parts instead of whole tokens.
     pub(super) fn debit_parts(
         &mut self,
         bucket: &TokenBucket,
@@ -160,7 +159,7 @@ impl TokenBucketCounter {
         DebitPosition::Numbered { at: now, number }
     }
 
-    /// Refunds up to `parts` (fractions of a token) of an earlier debit. Tokens that the bucket has already refilled since that
+    /// Refunds up to `parts` of an earlier debit. Tokens that the bucket has already refilled since that
     /// debit are not refunded.
     pub(super) fn refund_parts(
         &mut self,
@@ -264,7 +263,7 @@ impl Counter for TokenBucketCounter {
     }
 }
 
-/// The amount that refills within `span`, in fractions of a token.
+/// The amount that refills within `span`, in parts.
 fn refill_within(bucket: &TokenBucket, span: Nanos) -> u128 {
     u128::from(span.as_nanos()) * u128::from(bucket.refill_amount)
 }

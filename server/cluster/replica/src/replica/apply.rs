@@ -45,7 +45,9 @@ impl<C> Replica<C> {
                     return Err(unknown_entry(entry.index, "unsupported entry type EntryConfChange"));
                 }
             }
+            // This fails if the digest, a hash of the state, differs from the digest that the leader has sent.
             self.digests.record(entry.index, self.machine.digest())?;
+            // An entry of any kind may complete an earlier membership change.
             self.finish_change(entry.index);
         }
         let Some(last) = last else { return Ok(false) };
@@ -97,16 +99,18 @@ impl<C> Replica<C> {
         };
 
         let members_before = self.machine.members().clone();
+        // Borrow the empty buffer for results, which is reused to avoid allocations.
         let mut results = std::mem::take(&mut self.results);
+        // An entry can also register members' data directories. This collects the results of those registrations.
         let mut registered = Vec::new();
-        let freed = self.freed_by(entry);
+        let freed_capacity = self.freed_by(entry);
         self.apply_to_state(entry, index, term, &mut results, &mut registered);
 
         // Only the node that proposed the entry reports its calls, so that the metrics do not count them on every node.
         if proposal.is_some() {
             self.report_vendor_calls(entry, &results);
         }
-        self.report_to_queue(entry, &results, &freed);
+        self.report_to_queue(entry, &results, &freed_capacity);
         self.notify_apply_observer(index, term, Some(entry), &results);
         self.report_circuits_and_uncounted_limits(index);
         let removed = removed_resources(entry, &results);
@@ -137,7 +141,7 @@ impl<C> Replica<C> {
         registered: &mut Vec<Registered>,
     ) {
         // Read the state that the entry is about to change.
-        let holders = ReleaseCache::holders(entry, self.machine.limiter());
+        let released_permit_holders = ReleaseCache::holders(entry, self.machine.limiter());
         let log_version_before = self.machine.log_version();
         self.machine.apply((index, term), entry, results, registered);
 
@@ -145,7 +149,7 @@ impl<C> Replica<C> {
             self.recheck_all_waiting();
         }
         self.quota_users.record(self.machine.limiter().now().cluster, self.machine.limiter().quota_changes());
-        self.releases.record(entry, results, holders);
+        self.releases.record(entry, results, released_permit_holders);
         self.record_failures(entry, results);
     }
 
@@ -164,7 +168,7 @@ impl<C> Replica<C> {
         let was_stamped_here = is_of_this_term && self.node.raft.state == StateRole::Leader;
         if !was_stamped_here {
             // Treat the timestamp as recent only if the current leader issued it, and this node is not replaying old entries.
-            let is_recent = is_of_this_term && index > self.last_old_index;
+            let is_recent = is_of_this_term && !self.is_old_entry(index);
             self.clock.follow(AppliedStamp {
                 time: state_time,
                 term: Some(term),
@@ -177,10 +181,15 @@ impl<C> Replica<C> {
         }
     }
 
+    /// Whether the entry may be arbitrarily old, because it was on disk at startup or was already committed when it arrived.
+    fn is_old_entry(&self, index: u64) -> bool {
+        index <= self.last_old_index
+    }
+
     /// Reports the circuit breakers that the entry opened or closed. Also reports limits that count nothing, such as a limit on
     /// LLM tokens whose calls state no amount. Only the leader reports these, and not while it replays old entries.
     fn report_circuits_and_uncounted_limits(&mut self, index: u64) {
-        if self.leadership.is_some() && index > self.last_old_index {
+        if self.leadership.is_some() && !self.is_old_entry(index) {
             let changes = self.machine.limiter().circuit_changes().iter().cloned();
             self.effects.extend(changes.map(|change| Effect::CircuitChanged(Box::new(change))));
             for limit in self.machine.limiter().uncounted_limits().to_vec() {
@@ -194,6 +203,7 @@ impl<C> Replica<C> {
         // An empty configuration change is how Raft leaves a joint configuration, in which both the old and the new voters count.
         let raft_change: ConfChangeV2 =
             ConfChangeV2::parse_from_bytes(data).map_err(|e| unknown_entry(index, e))?;
+        // The context of Raft's change holds our own description of it, for the member list and the audit log.
         let context = raft_change.get_context();
         let change: Option<Change> = if context.is_empty() {
             None

@@ -11,6 +11,8 @@ use super::{decision::Action, plan::Entry, rows::format_rows};
 use crate::Code;
 
 /// The states of rows, in the order of the summary.
+///
+/// A `changed` row is not sent, because it was sent earlier with other content. A `skipped` row has no request, or was left out.
 const STATES: [&str; 8] =
     ["succeeded", "failed", "unknown", "cancelled", "changed", "skipped", "waiting", "sending"];
 
@@ -25,6 +27,7 @@ pub struct Summary {
     by_state: BTreeMap<String, u64>,
     sent_now: u64,
     sent_earlier: u64,
+    /// The rows that the user chose not to send, because they may have been sent before.
     left_out: u64,
     /// The created rows whose responses have expired, and are in no earlier results.
     creates_without_response: u64,

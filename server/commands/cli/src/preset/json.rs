@@ -59,18 +59,19 @@ pub fn show(preset: &Preset, selected_plan: &Plan) -> Value {
             "oauth": rule.oauth,
         })).collect::<Vec<_>>(),
         "routes": preset.routes.iter().map(routes::json).collect::<Vec<_>>(),
+        // `codes_at` lists all positions of error codes in a body, and `code_at` repeats the first.
         "code_at": preset.code_at.first().map(ToString::to_string),
         "codes_at": preset.code_at.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "code_elements": preset.code_elements,
-        "limited": profile.refusal_patterns.iter().map(refusal).collect::<Vec<_>>(),
+        "limited": profile.refusal_patterns.iter().map(refusal_pattern).collect::<Vec<_>>(),
         "errors": profile.errors.iter().map(error).collect::<Vec<_>>(),
         "per_model": profile.is_per_model,
         "families": preset.families.iter().map(|rule| json!({
             "models": rule.models.iter().map(ToString::to_string).collect::<Vec<_>>(),
             "name": rule.name,
         })).collect::<Vec<_>>(),
-        "headers": profile.headers.iter().map(header).collect::<Vec<_>>(),
-        "fields": profile.fields.iter().map(field).collect::<Vec<_>>(),
+        "headers": profile.headers.iter().map(header_rule).collect::<Vec<_>>(),
+        "fields": profile.fields.iter().map(field_rule).collect::<Vec<_>>(),
     })
 }
 
@@ -102,7 +103,7 @@ fn operation(operation: &Operation) -> Value {
     })
 }
 
-fn refusal(refusal: &RefusalPattern) -> Value {
+fn refusal_pattern(refusal: &RefusalPattern) -> Value {
     json!({
         "status": refusal.status,
         "code": refusal.code,
@@ -125,7 +126,7 @@ pub(super) fn error(error: &ErrorPattern) -> Value {
     })
 }
 
-fn header(rule: &HeaderRule) -> Value {
+fn header_rule(rule: &HeaderRule) -> Value {
     let (gives, format) = value_name_and_format(&rule.meaning);
     json!({
         "name": rule.name.as_str(),
@@ -137,7 +138,7 @@ fn header(rule: &HeaderRule) -> Value {
     })
 }
 
-fn field(rule: &FieldRule) -> Value {
+fn field_rule(rule: &FieldRule) -> Value {
     let (gives, format) = value_name_and_format(&rule.meaning);
     json!({
         "at": rule.at.to_string(),

@@ -53,6 +53,7 @@ enum CredentialSource {
 /// The result of adding a credential to a request.
 #[derive(Default)]
 pub struct AttachedCredential {
+    /// `None` if the credential is a fixed secret.
     pub used: Option<UsedToken>,
     /// Hides the credential in the response.
     pub mask: Mask,
@@ -79,7 +80,7 @@ impl Credentials {
         grants: &Grants,
         config: &UpstreamConfig,
         tenant: &Tenant,
-        trust: TlsConfigBuilder<'_>,
+        build_tls: TlsConfigBuilder<'_>,
     ) -> Result<Credentials, String> {
         let mut by_key = BTreeMap::new();
         for credential in &config.credentials {
@@ -92,7 +93,7 @@ impl Credentials {
                     CredentialSource::Secret(Secret::open_as(&source, whole_line)?)
                 }
                 Source::Secret(source) => CredentialSource::Secret(Secret::open(&source)?),
-                Source::OAuth(oauth) => CredentialSource::OAuth(grants.open(&oauth, config, trust)?),
+                Source::OAuth(oauth) => CredentialSource::OAuth(grants.open(&oauth, config, build_tls)?),
             };
             if by_key.insert(key.clone(), Credential { source, placement: placement.clone() }).is_some() {
                 let problem = "a call gets one credential, so each needs a `key` of its own, one of the resource's `keys`";
@@ -122,6 +123,7 @@ impl Credentials {
     }
 
     /// Waits until each OAuth grant has an access token or has failed, but not beyond `deadline`.
+    /// `trigger` says whether a request needs the tokens, or the proxy refreshes them by itself.
     pub async fn refresh(&self, trigger: Trigger, deadline: Instant) {
         self.maintain_for(trigger);
         for credential in self.0.values() {
@@ -181,7 +183,7 @@ impl Credentials {
             headers.remove(name);
         }
 
-        // The configured placement takes precedence over the preset's.
+        // The configured placement takes precedence over the preset's. A preset's rule covers the paths `under` its prefix.
         let kind = SecretKind::of(&secret, &credential.source);
         let preset_placement = rules
             .iter()

@@ -38,6 +38,7 @@ impl Backoff {
         if verdict.cause == Cause::Limit {
             self.refused += 1;
             let first_refused_at = *self.first_refused_at.get_or_insert_with(Instant::now);
+            // Similar calls have the same endpoint and subject. Their successes are recorded only once a refusal starts to watch them.
             self.similar_calls_succeed = call.instance.successes.watch_and_check_since(
                 &call.params.endpoint,
                 &call.params.labels.subject,

@@ -11,7 +11,7 @@ use crate::{
         budgets::BudgetContext,
         operations::{self, known},
     },
-    counter::most,
+    counter::most as max_grant,
     model::{
         Acquire, CallScope, Dimension, LEASE_MIN, Label, Limit, MAX_AMOUNT, Nanos, Resource, Scope, Violation,
     },
@@ -28,7 +28,7 @@ pub(crate) struct Demand {
     /// The request's cost, its amount of the limit's dimension, or 1 for a slot. Never zero.
     pub amount: u64,
     /// Whether the limit has room for the amount. A request is granted even if a shadow limit, which is counted but not enforced,
-    /// has no room.
+    /// has no room. It starts as false, and is set when the counters are checked.
     pub fits: bool,
 }
 
@@ -147,6 +147,7 @@ pub(crate) fn check(resource: &Resource, acquire: &Acquire) -> Result<(), Violat
         return Err(Violation::new("cost", format!("must be 1 to {MAX_AMOUNT}, not {}", acquire.cost)));
     }
     let cost = operations::cost(resource, acquire);
+    // A resource may reject operations that it does not know.
     known::check(resource, &acquire.operation)?;
     let nothing_acquired = BTreeMap::new();
     check_amounts(resource, &acquire.amounts, &nothing_acquired)?;
@@ -227,7 +228,7 @@ fn check_scope(limit: &Limit, acquire: &Acquire, cost: u64) -> Result<(), Violat
 /// Rejects a request for more than the limit could ever grant.
 fn check_size(limit: &Limit, acquire: &Acquire, cost: u64) -> Result<(), Violation> {
     let amount = limit.weight(cost, &acquire.amounts);
-    let Some(most) = most(&limit.kind) else { return Ok(()) };
+    let Some(most) = max_grant(&limit.kind) else { return Ok(()) };
     if amount <= most {
         return Ok(());
     }

@@ -11,11 +11,13 @@ use super::{
 };
 use crate::{apply::budgets::budget_of, model::*};
 
+const ENTRIES_MAX: usize = 60;
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn grants_never_exceed_a_limit_or_a_budgets_ceiling(log in random_log(permit_command(), 60)) {
+    fn grants_never_exceed_a_limit_or_a_budgets_ceiling(log in random_log(permit_command(), ENTRIES_MAX)) {
         let mut grants = GrantHistory::default();
         for_each_transition(&log, |Transition { before, stamp, command, result, .. }| {
             if let Some((acquire, grant)) = new_grant(command, result) {
@@ -52,11 +54,11 @@ struct GrantRecord {
 }
 
 impl GrantHistory {
-    /// Records a grant under each enforced limit that it debited.
+    /// Records a grant under each enforced limit that it debited. Shadow limits only count, so they may be exceeded.
     fn record_grant(&mut self, resource: &Resource, acquire: &Acquire, grant: &Grant, at: Stamp) {
         for usage in grant.usage.iter().filter(|usage| !usage.shadow) {
             let limit = resource.limits.iter().find(|limit| limit.name == usage.limit).unwrap();
-            let value = match limit.scope {
+            let scope_value = match limit.scope {
                 Scope::Resource => Label::default(),
                 Scope::Key => grant.key.clone(),
                 Scope::Consumer => acquire.consumer.clone(),
@@ -69,12 +71,12 @@ impl GrantHistory {
                 for share in budget.shares.iter().filter(|share| share.limit == limit.name) {
                     let ceiling = Limit { kind: limit.kind.share(share.ceiling_percent), ..limit.clone() };
                     let name = LimitName::new(&format!("{}-{}", limit.name, budget.name)).unwrap();
-                    let counter = (resource.name.clone(), name, value.clone());
+                    let counter = (resource.name.clone(), name, scope_value.clone());
                     self.record(counter, &ceiling, GrantRecord { permit: grant.permit, at, amount });
                 }
             }
 
-            let counter = (resource.name.clone(), limit.name.clone(), value);
+            let counter = (resource.name.clone(), limit.name.clone(), scope_value);
             self.record(counter, limit, GrantRecord { permit: grant.permit, at, amount });
         }
     }

@@ -11,14 +11,23 @@ use super::{
 };
 use crate::{Limiter, model::*};
 
+const ENTRIES_MAX: usize = 60;
+
+/// The resources that `random_log` creates.
+const RESOURCES: [&str; 2] = ["acme", "zeta"];
+
+/// The test tries to renew the permits whose ids are below this number.
+const RENEWED_PERMITS: u64 = 12;
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn pausing_a_resource_or_api_key_blocks_only_new_permits(log in random_log(permit_command(), 60)) {
+    fn pausing_a_resource_or_api_key_blocks_only_new_permits(log in random_log(permit_command(), ENTRIES_MAX)) {
         let mut model = AvailabilityModel::default();
         // The commands that a pause must not affect: renewals of the first permits, and retries of granted requests.
-        let mut repeatable: Vec<Command> = (0..12).map(|id| Command::Renew(Renew { permit: PermitId(id), lease: None })).collect();
+        let mut repeatable: Vec<Command> =
+            (0..RENEWED_PERMITS).map(|id| Command::Renew(Renew { permit: PermitId(id), lease: None })).collect();
         for_each_transition(&log, |Transition { before, stamp, command, result, after }| {
             if let Some((acquire, grant)) = new_grant(command, result) {
                 prop_assert!(model.allows(&acquire.resource, &grant.key, stamp.cluster), "{grant:?} violates {model:?}");
@@ -36,7 +45,7 @@ proptest! {
                 model.record(command, stamp.cluster);
                 let (without_command, _) = apply_to_copy(before, stamp, &[]);
                 check_permits_are_unchanged(&without_command, after, command)?;
-                for name in ["acme", "zeta"].map(|name| ResourceName::new(name).unwrap()) {
+                for name in RESOURCES.map(|name| ResourceName::new(name).unwrap()) {
                     check_counters_are_unchanged(before, &without_command, after, stamp, command, &name)?;
                 }
                 // Disabling a key is meant to stop the renewal of its leases.
@@ -119,17 +128,17 @@ impl AvailabilityModel {
 
 /// Checks that both limiters give the same results for the renewals and the retries among `commands`.
 fn check_renewals_and_replays_match(
-    one: &Limiter,
-    other: &Limiter,
+    without_command: &Limiter,
+    after: &Limiter,
     stamp: Stamp,
     commands: &[Command],
 ) -> Result<(), TestCaseError> {
     for command in commands {
         let results = |limiter| apply_to_copy(limiter, stamp, std::slice::from_ref(command)).1;
-        let expected = results(one);
+        let expected = results(without_command);
         let replayed = matches!(&expected[0], Ok(CommandOutcome::Granted(grant)) if grant.replayed);
         if replayed || matches!(command, Command::Renew(_)) {
-            prop_assert_eq!(expected, results(other));
+            prop_assert_eq!(expected, results(after));
         }
     }
     Ok(())

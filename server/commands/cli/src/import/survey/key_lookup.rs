@@ -1,5 +1,8 @@
 //! Asks the proxy whether the rows of an import were sent before, by looking up their idempotency keys.
 //!
+//! A row's usual key comes from its request, or from the column that `--key` names. An import is identified by the `consumer` of
+//! its calls.
+//!
 //! Besides its usual key, a row may have been sent under two other keys. Tollgate 0.5.0 turned some rows into different requests,
 //! which have different keys. And a row gets a key that is scoped to its import if another import has already sent different
 //! content with the same `--key` value.
@@ -85,7 +88,8 @@ async fn find_under_own_scoped_keys(
     let indexes: Vec<_> = (0..chunk.len()).collect();
     for (index, answer) in look_up_import_scoped_keys(rows, chunk, &indexes, &rows.label.import).await? {
         // Prefer any call under the import's own key, unless the same request was already found under another key.
-        if answer.id.is_some() && !is_already_sent(&found[index].answer) {
+        let has_call = answer.id.is_some();
+        if has_call && !is_already_sent(&found[index].answer) {
             found[index] = KeyLookup { answer, has_import_scoped_key: true };
         }
     }

@@ -54,6 +54,7 @@ pub async fn accept_webhook(
 
     // Authenticate the webhook by the secret in its URL, or else by its signature.
     let secret = expected_secret(upstream, &head.method, tenant)?;
+    // The reservation starts at one frame, and grows with the body.
     let memory = upstream.context.capacities.webhooks.reserve(FRAME_BYTES);
     let body =
         Buffered::read(body, BODY_BYTES_MAX, memory, Instant::now() + READ_TIMEOUT, READ_TIMEOUT).await;
@@ -69,7 +70,8 @@ pub async fn accept_webhook(
         Some(json) if !is_xml => ids_in_json(json, account_selects_tenant),
         _ => {
             let ids = timeout(LARGE_READ_TIMEOUT, ids_in_xml(body)).await.map_err(|_| body_aborted())??;
-            if ids.is_empty() { IdsByAccount::new() } else { IdsByAccount::from([(None, ids)]) }
+            let no_account = None;
+            if ids.is_empty() { IdsByAccount::new() } else { IdsByAccount::from([(no_account, ids)]) }
         }
     };
     if changes.is_empty() {
@@ -109,12 +111,14 @@ async fn invalidate(instances: &Instances, tenant: Option<&str>, ids: &[String])
     let selector = instances.upstream.selector;
     // `check_tenant` rejects the empty name, so a missing tenant is an error.
     let tenant = if selector.by_tenant { Some(check_tenant(tenant.unwrap_or(""))?) } else { None };
+    // An upstream may have an instance for each family of LLM models. Use the instance for calls that name no model.
     let selection = Selection { tenant, family: selector.by_model.then(|| NO_FAMILY.to_owned()) };
     let name = selection.name(upstream.resource());
     if let Some(instance) = instances.find(&name) {
         // Later reads must not share the response of a read that began before this change.
         instance.flights.record_write();
     }
+    // Invalidate as for a write to these records. `ids` serves both as the records' ids and as their spelling in that write.
     let invalidation =
         Invalidation { prefixes: prefix::invalidated_by_write(Some(ids), ids), ..Invalidation::default() };
     Ok(invalidation.send(upstream, &name, READ_TIMEOUT).await?.invalidated)
