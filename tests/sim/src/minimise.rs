@@ -1,6 +1,6 @@
 //! Minimises a failing scenario by simple delta debugging (Zeller and Hildebrandt, 2002).
 //!
-//! It shortens the run and removes faults, clients, handovers and network noise, as long as the same check
+//! It shortens the run and removes faults, clients, planned changes of leader and network noise, as long as the same check
 //! still fails.
 
 use super::{run::run, scenario::Scenario};
@@ -48,12 +48,14 @@ impl Search<'_> {
         if self.best.healed_at_ms.is_some() {
             return;
         }
+        // Cut off halves for as long as possible, then quarters, then eighths.
         for divisor in [2, 4, 8] {
             loop {
                 let duration_ms = self.best.duration_ms - self.best.duration_ms / divisor;
                 let mut candidate = Scenario { duration_ms, ..self.best.clone() };
                 candidate.faults.retain(|planned| planned.at_ms < duration_ms);
-                if !self.keep_if_failing(candidate) {
+                let is_shortened = self.keep_if_failing(candidate);
+                if !is_shortened {
                     break;
                 }
             }
@@ -69,8 +71,9 @@ impl Search<'_> {
                 let end = (begin + size).min(list_of(&mut self.best).len());
                 let mut candidate = self.best.clone();
                 list_of(&mut candidate).drain(begin..end);
+                let is_removed = self.keep_if_failing(candidate);
                 // After a successful removal, the next chunk has moved up to `begin`.
-                if !self.keep_if_failing(candidate) {
+                if !is_removed {
                     begin = end;
                 }
             }
@@ -78,7 +81,8 @@ impl Search<'_> {
         }
     }
 
-    /// Tries to remove the fleet, each kind of network noise, clock drift and lost replies, one at a time.
+    /// Tries to remove the fleet (workers that all call one account), each kind of network noise, clock drift and lost replies,
+    /// one at a time.
     fn remove_noise(&mut self) {
         let simplifications: [fn(&mut Scenario); 6] = [
             |scenario| scenario.fleet = None,

@@ -1,7 +1,10 @@
 //! Runs a pipeline: one loop takes tasks, starts them and counts their results.
 //!
 //! A task moves from the user's stream to `queue`, and to `running` once the concurrency limit has room. It then either counts as
-//! done or becomes a dead letter. After an interrupt, queued tasks become dead letters without being started.
+//! done or becomes a *dead letter*: an unfinished task that goes to the user's `dead_letters` function, the `sink`.
+//!
+//! A *stopped* pipeline reads no more tasks. If it has a sink or a fatal error, it is also *interrupted*: calls stop waiting for
+//! permits and retries, and queued tasks become dead letters without being started.
 
 use std::{
     collections::HashMap,
@@ -100,7 +103,6 @@ enum Intake {
     Stopped,
 }
 
-/// A running task.
 struct RunningTask<T> {
     task: Arc<T>,
     resource: String,

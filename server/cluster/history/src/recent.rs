@@ -14,8 +14,11 @@ use tollgate_limiter::{
 
 use super::{History, Period};
 
-/// The number of steps (time buckets of 30 s) in the five minutes for which a failure counts as recent.
-const STEPS: u64 = Nanos::from_secs(5 * 60).0 / Period::Hour.step().0;
+/// Failures are counted in the same steps (time buckets of 30 s) as the history's last hour.
+const RESOLUTION: Period = Period::Hour;
+
+/// The number of steps in the five minutes for which a failure counts as recent.
+const STEPS: u64 = Nanos::from_secs(5 * 60).0 / RESOLUTION.step().0;
 
 /// The maximum size of `RecentFailures::pending_rejections`. The oldest permit is evicted first.
 const PENDING_REJECTIONS_MAX: usize = 1_000;
@@ -109,7 +112,7 @@ impl RecentFailures {
 
     /// Counts the failures among an entry's changes.
     pub fn record(&mut self, now: ClusterTime, changes: &[CallChange]) {
-        let step = Period::Hour.step_at(now);
+        let step = RESOLUTION.step_at(now);
         if self.last_cleanup_step != step {
             self.last_cleanup_step = step;
             self.forget_old_failures(step);
@@ -132,7 +135,7 @@ impl RecentFailures {
 
     fn add_failure(&mut self, resource: &ResourceName, cause: FailureCause, now: ClusterTime) {
         self.served_since_failure.remove(resource);
-        let step = Period::Hour.step_at(now);
+        let step = RESOLUTION.step_at(now);
         let ring = self.by_resource.entry(resource.clone()).or_default().entry(cause).or_default();
         ring.add_one(step);
     }
@@ -142,7 +145,7 @@ impl RecentFailures {
     /// A node that has started from a snapshot has missed earlier failures. They are taken from `history`, with the cause
     /// `other`.
     pub fn for_resource(&self, name: &ResourceName, history: &History, now: ClusterTime) -> FailuresByCause {
-        let step = Period::Hour.step_at(now);
+        let step = RESOLUTION.step_at(now);
         let counted = self.by_resource.get(name).into_iter().flatten();
         let mut failures = FailuresByCause::new();
         for (cause, ring) in counted {
@@ -160,7 +163,7 @@ impl RecentFailures {
     pub fn rejected(&self, name: &ResourceName, now: ClusterTime) -> u64 {
         let counted = self.by_resource.get(name).into_iter().flatten();
         let rejected = counted.filter(|(cause, _)| matches!(cause, FailureCause::Credential(_)));
-        rejected.map(|(_, ring)| ring.recent_total(Period::Hour.step_at(now))).sum()
+        rejected.map(|(_, ring)| ring.recent_total(RESOLUTION.step_at(now))).sum()
     }
 
     /// The failures of all resources that have any.
@@ -182,7 +185,7 @@ fn recent_total_in_history(history: &History, name: &ResourceName, now: ClusterT
         return 0;
     }
     let Some(resource) = history.resources.get(name) else { return 0 };
-    let server_errors = resource.server_errors.sum_of_last(Period::Hour, STEPS, now);
-    let timeouts = resource.timeouts.sum_of_last(Period::Hour, STEPS, now);
+    let server_errors = resource.server_errors.sum_of_last(RESOLUTION, STEPS, now);
+    let timeouts = resource.timeouts.sum_of_last(RESOLUTION, STEPS, now);
     server_errors.saturating_add(timeouts)
 }

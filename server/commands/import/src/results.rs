@@ -1,4 +1,6 @@
 //! Writes the user's file again, with each row's result in added columns, whose names begin with `tollgate_`.
+//!
+//! The user's file, the *sheet*, is a table or JSON Lines. Only a table has a `layout`: its separator and its header row.
 
 use std::{
     collections::BTreeMap,
@@ -190,7 +192,7 @@ impl<'s, W: Write> Results<'s, W> {
         match name {
             "state" => Some(quoted(&outcome.state)),
             "target" => Some(quoted(&self.run_label)),
-            // The name `call` is not reserved, so a response field may have taken this column.
+            // The id of the row's call. This name is not reserved, so a response field may have taken this column.
             "call" if !is_response_field => outcome.call.as_deref().map(quoted),
             "status" => outcome.status.map(|status| status.to_string()).or_else(|| outcome.earlier.get(name)),
             "message" => {
@@ -211,7 +213,7 @@ impl<'s, W: Write> Results<'s, W> {
         fields.find_map(|field| field.find_in(&outcome.body)).map(|json| json.replace(['\r', '\n'], ""))
     }
 
-    /// Writes the byte order mark, the `sep=` line, the titles and the names of the columns.
+    /// Writes the byte order mark, the `sep=` line, any title rows above the header, and the names of the columns.
     fn write_header(&mut self, layout: &Layout) -> io::Result<()> {
         let sheet = self.sheet;
         self.write("\u{feff}")?;

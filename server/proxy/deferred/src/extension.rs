@@ -1,4 +1,4 @@
-//! Plugs deferred calls into the proxy.
+//! Plugs deferred calls, which are stored now and sent later, into the proxy.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -38,6 +38,8 @@ impl Extension for DeferralExtension {
         if self.0.is_some() { Some(Precedence::BeforeUpstreams) } else { Some(Precedence::AfterUpstreams) }
     }
 
+    /// Serves a claimed path. `is_dedicated` means that the caller came through an upstream's own port or host name, and so must
+    /// not reach other upstreams.
     fn serve(
         &self,
         context: Arc<Context>,
@@ -63,6 +65,7 @@ impl Extension for DeferralExtension {
         Ok(Some(Box::new(move |call| Box::pin(async move { accept(&deferred, call, deferral).await }))))
     }
 
+    /// The store's current failure, if any, which makes all upstreams unhealthy.
     fn problem(&self) -> Option<Refusal> {
         self.0.as_ref()?.store.problem().map(crate::store_error)
     }

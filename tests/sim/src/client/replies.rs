@@ -1,4 +1,7 @@
 //! How a simulated client handles replies and timeouts.
+//!
+//! To release a permit with a vendor's response, a client first sends a *rules query*, which asks how to interpret that response.
+//! `coverage.hit` counts the situations that the run has reached.
 
 use tollgate_limiter::*;
 use tollgate_replica::call::{ReplicaError, Reply};
@@ -7,6 +10,12 @@ use super::{
     super::coverage::Coverage, AttemptId, Client, ClientContext, PendingCommand, Purpose, SEND_WITHIN,
     SENDS_MAX, Task, release,
 };
+
+/// The lowest attempt number that marks a retry. Both 0 and 1 mean a first attempt.
+const FIRST_RETRY: u32 = 2;
+
+/// The chance that a client retries after a definite failure.
+const RETRY_AFTER_FAILURE_PER_MILLE: u64 = 800;
 
 impl Client {
     /// Handles the reply to the attempt that `attempt_id` identifies: a query for feedback rules, a heartbeat or a command.
@@ -100,6 +109,7 @@ impl Client {
                 coverage.hit("renewed");
                 self.schedule_lease(now, &pending, renew.permit, *lease);
             }
+            // A zombie is a client that deliberately uses a permit after its lease has ended.
             (_, Err(CommandError::PermitEnded)) if pending.purpose == Purpose::UseExpired => {
                 coverage.hit("zombie refused")
             }
@@ -163,7 +173,7 @@ impl Client {
     ) {
         if acquire.request_id.is_some() && self.chance_per_mille(self.behaviour.replays) {
             let replay = PendingCommand::new(pending.command.clone(), Purpose::Replay);
-            self.schedule_send_soon(now, PendingCommand { attempt: 2, ..replay });
+            self.schedule_send_soon(now, PendingCommand { attempt: FIRST_RETRY, ..replay });
         }
         if acquire.request_id.is_some() && self.chance_per_mille(self.behaviour.reuses_request_id) {
             coverage.hit("request id reused with another body");
@@ -198,8 +208,7 @@ impl Client {
         if is_safe_to_retry && pending.send_count < SENDS_MAX && self.chance_per_mille(self.behaviour.retries)
         {
             coverage.hit("retry after an unknown outcome");
-            // Both 0 and 1 mean a first attempt, so a retry has at least the number 2.
-            let attempt = (pending.attempt + 1).max(2);
+            let attempt = (pending.attempt + 1).max(FIRST_RETRY);
             self.leader = *self.random.pick(context.nodes);
             self.schedule_send_soon(context.now, PendingCommand { attempt, ..pending });
         }
@@ -223,7 +232,7 @@ impl Client {
             }
         };
         // Sometimes give up, so that the history has requests that must never take effect.
-        if pending.send_count < SENDS_MAX && self.chance_per_mille(800) {
+        if pending.send_count < SENDS_MAX && self.chance_per_mille(RETRY_AFTER_FAILURE_PER_MILLE) {
             self.schedule(context.now + pause, Task::Send(Box::new(pending)));
         }
     }

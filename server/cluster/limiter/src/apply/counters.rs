@@ -79,6 +79,8 @@ pub(super) const COUNTER_MEMORY_FULL: CommandError =
 impl Limiter {
     /// Checks that there is memory for the new counters that a grant needs, and drops idle counters if there is not. If a shadow
     /// limit (counted but not enforced) gets no counter, the request is granted without being counted there.
+    ///
+    /// Each demand is the amount that the request needs from one counter of one limit.
     pub(super) fn admit_counters(
         &mut self,
         acquire: &Acquire,
@@ -103,6 +105,7 @@ impl Limiter {
                 continue;
             }
             if resource.limits[demand.limit].shadow {
+                // Treat the shadow limit as full, so that the grant does not debit it.
                 demand.fits = false;
             } else if self.counter_bytes.all >= MAX_COUNTER_BYTES {
                 return Err(COUNTER_MEMORY_FULL);

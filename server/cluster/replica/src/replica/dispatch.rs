@@ -4,6 +4,9 @@
 //! the audit log. A command, such as a permit request, then waits for the next log entry. A query waits until a quorum has
 //! confirmed that this node still leads.
 //!
+//! An `OpenCall<C>` accompanies each call until its reply, which goes to the caller `C`. A call may arrive inside two wrappers:
+//! `OfActor` names its sender for the audit log, and `OfToken` names its access token.
+//!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use tollgate_limiter::{Command, LogVersion, Nanos, Retries, TokenId, seeded_bug};
@@ -20,6 +23,7 @@ impl<C> Replica<C> {
         if let Some(reply) = self.answer_locally(&call, now) {
             return self.reply(open.caller, Ok(reply));
         }
+        // A client's counts of failed tasks and batched records go to this node's metrics.
         if call.counts_work() {
             return self.count_work(call, open.caller, now.wall);
         }
@@ -110,6 +114,7 @@ impl<C> Replica<C> {
                 self.reply(open.caller, Err(ReplicaError::TokenEnded))
             }
             Call::AddMember(member) => self.add_member(member, open.caller),
+            // Unlike `AddMember`, this adds a node that has no id yet.
             Call::Admit(member) => self.admit(member, open.caller),
             Call::MoveMember(member) => self.move_member(member, open.caller),
             Call::RemoveMember(id) => self.remove_member(id, open.caller),

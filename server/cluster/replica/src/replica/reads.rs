@@ -34,7 +34,7 @@ pub(super) enum Read {
     Refused(Box<Result<Reply, ReplicaError>>),
 }
 
-/// The pending reads of one term.
+/// The pending reads of one term. `C` is the caller to which a reply goes.
 pub(super) struct Reads<C> {
     queued: Vec<(Read, C)>,
     rounds: VecDeque<Round<C>>,
@@ -100,7 +100,7 @@ impl<C> Reads<C> {
 }
 
 impl<C> Replica<C> {
-    /// Answers a query that any node may answer locally. Returns `None` if the call needs the leader.
+    /// Answers the queries whose names end in `Here`, which any node may answer. Returns `None` if the call needs the leader.
     pub(super) fn answer_locally(&self, call: &Call, now: ClockReading) -> Option<Reply> {
         let Call::Query(query) = call else { return None };
         match query {
@@ -119,6 +119,7 @@ impl<C> Replica<C> {
         }
     }
 
+    /// How the target's resource reacts to its vendor's responses. `None` if this node does not know the target.
     fn feedback_rules(&self, target: &CallTarget) -> Option<FeedbackRules> {
         self.releases.feedback_rules(target, self.machine.limiter())
     }
@@ -185,7 +186,8 @@ impl<C> Replica<C> {
                     usage.storage_full = self.disk_is_low;
                     self.hide_foreign_permits(&mut usage.held, token);
                 }
-                Reply::Usage(usage.map(Box::new), Some(Box::new(self.troubles(&name, queue_time))))
+                let delays_and_failures = self.troubles(&name, queue_time);
+                Reply::Usage(usage.map(Box::new), Some(Box::new(delays_and_failures)))
             }
             Query::History { period, resource, within } => {
                 // The history counts a template's instances under the name of the template.
@@ -201,6 +203,7 @@ impl<C> Replica<C> {
                 Reply::FeedbackRules(Box::new(self.feedback_rules(&target).unwrap_or_default()))
             }
             Query::Activity => Reply::Activity(Box::new(self.activity(queue_time))),
+            // The driver computes an estimate in the background, so the reply comes later.
             Query::Estimate(work) => return self.plan(work, queue_time, caller),
         };
         self.reply(caller, Ok(reply));

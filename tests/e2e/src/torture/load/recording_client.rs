@@ -194,7 +194,9 @@ impl RecordingClient {
             let tolerance = u64::from(CLOCK_RATE_TOLERANCE);
             Nanos((nanos(left).0 + elapsed.0) / (tolerance - 1) * tolerance)
         };
-        let lease = permit.held_for_another().map(as_granted);
+        // Only a permit with slots has a lease.
+        let lease_left = permit.held_for_another();
+        let lease = lease_left.map(as_granted);
         let is_immediate_and_new = !permit.replayed() && permit.waited().is_zero();
         let slots = permit.slots().iter().map(|slot| Slot {
             limit: limit_name(&slot.limit),
@@ -206,7 +208,7 @@ impl RecordingClient {
             key: Label::new(permit.key()).expect("the server returns valid names"),
             use_within: permit.dispatch_within().map(as_granted),
             // An immediate new grant has exactly the requested lease. After a wait, the lease begins later.
-            lease: if is_immediate_and_new { lease.and(request.lease) } else { lease },
+            lease: if is_immediate_and_new && lease.is_some() { request.lease } else { lease },
             usage: Default::default(),
             replayed: permit.replayed(),
             alternative: alternative_index(request, permit.resource()),

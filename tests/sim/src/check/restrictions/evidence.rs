@@ -1,6 +1,8 @@
 //! Checks that enough vendor calls had failed to justify each restriction (a pause, a lower rate or fewer slots). A call
 //! counts as evidence only if the restriction covers it, and it was granted after an operator last edited or resumed the
 //! resource. The time since then is the restriction's *epoch*, and the calls that it covers are its *group*.
+//!
+//! This is part of the guarantee S13 in `docs/reference/guarantees.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,7 @@ use crate::{
 /// A pause needs this many different failed calls. A pause of more than one endpoint also needs this many endpoints.
 const FAILED_MIN: usize = 3;
 
-/// A reduction needs this many different refused calls before an accepted call, and as many after it.
+/// A reduction of the rate or slots needs this many different refused calls before an accepted call, and as many after it.
 const REFUSED_MIN: usize = 2;
 
 /// The outcome of a call, from a release or a report.
@@ -103,7 +105,8 @@ fn check_restriction(
         }
         Restriction::Pause(_) => check_pause(logged, &evidence(), verdict),
         Restriction::Rate(_) | Restriction::Slots(_) => {
-            // Relaxing or extending the last reduction keeps its decision time, and needs no new evidence.
+            // Relaxing or extending the last reduction keeps its decision time, and needs no new evidence. If there is no
+            // earlier reduction, time zero takes its place.
             let last_reduction = earlier.last().copied().map(decided_at).unwrap_or_default();
             let is_new_reduction = last_reduction != decided_at(logged);
             if is_new_reduction && !evidence().has_refusals_around_an_accepted_call(last_reduction) {
@@ -127,7 +130,9 @@ fn check_pause(
     }
     // Pausing a whole key needs several failed endpoints, unless a failed call has no endpoint that could be paused instead.
     let endpoints: BTreeSet<_> = failed.iter().map(|report| report.endpoint()).collect();
-    if logged.restrict.calls.is_narrow() || endpoints.contains(&Label::default()) {
+    let pauses_only_some_calls = logged.restrict.calls.is_narrow();
+    let has_call_without_endpoint = endpoints.contains(&Label::default());
+    if pauses_only_some_calls || has_call_without_endpoint {
         return Ok(());
     }
     verdict.count("S13 pauses that widen to the key", 1);
@@ -214,10 +219,13 @@ fn reports<'a>(history: &'a History, log: &'a CallLog<'a>) -> Vec<OutcomeReport<
         let Some(&call) = permit.and_then(|permit| calls.get(&permit)) else { continue };
         let is_release = matches!(step.command, Command::Release(_));
         let reported = OutcomeReport { call, call_id, outcome, is_release, at: step.now.cluster };
-        let is_repeated_failure = reported.has_failed() && !failed.insert(call.permit);
-        if !is_repeated_failure {
-            reports.push(reported);
+        if reported.has_failed() {
+            let is_first_failure = failed.insert(call.permit);
+            if !is_first_failure {
+                continue;
+            }
         }
+        reports.push(reported);
     }
     reports
 }

@@ -46,14 +46,16 @@ fn update_resource(
     newest_permit: PermitId,
     now: Stamp,
 ) -> Vec<CircuitChange> {
+    // The permit's counters need to know whether the call has reached the vendor.
     if let Some(permit) = call.stored_permit {
         arrival::note_reported(state, permit);
         if call.outcome == CallOutcome::Ok {
             arrival::note_served(state, permit, call.arrived_within, call.log_version, now);
         }
     }
-    if !call.key.is_empty() && !state.effective.keys.contains(call.key) {
-        // The key was removed, and reports about it no longer matter.
+    let is_about_one_key = !call.key.is_empty();
+    let key_was_removed = is_about_one_key && !state.effective.keys.contains(call.key);
+    if key_was_removed {
         return Vec::new();
     }
     if call.log_version < LogVersion::CONTROLLER_RESTRICTS {
@@ -62,6 +64,7 @@ fn update_resource(
     }
     let mut circuit_changes = Vec::new();
     let is_retry = record_attempt(state, call, newest_permit, now);
+    // An outcome can be reported more than once, but counts only the first time.
     if !call.was_reported {
         circuit_changes =
             circuits::record_outcome(state, permits, call, answer, is_retry, newest_permit, now);
@@ -76,6 +79,7 @@ fn update_resource(
         vendor_figures::apply(state, call, answer, now);
         spent_quota::apply(state, call, answer, now);
     }
+    // A probe is a call that tests whether programs outside Tollgate still exhaust a limit. This must follow the vendor's figures.
     use_by_others::end_probe(state, call, now);
     circuit_changes
 }

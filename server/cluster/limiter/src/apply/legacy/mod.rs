@@ -13,22 +13,23 @@ use crate::{
 };
 
 /// Applies a call's outcome and the vendor's response to the resource. Returns the circuits that changed state.
+/// `newest_permit` is the last permit granted so far.
 pub(super) fn apply_feedback(
     state: &mut ResourceState,
     permits: &Permits,
     call: &ReportedCall,
     answer: Option<&VendorAnswer>,
-    last_granted: PermitId,
+    newest_permit: PermitId,
     now: Stamp,
 ) -> Vec<CircuitChange> {
     let call = &ReportedCall {
-        outcome: record_and_classify_outcome(state, call, answer, last_granted, now.cluster),
+        outcome: record_and_classify_outcome(state, call, answer, newest_permit, now.cluster),
         ..*call
     };
     // Record the attempt, to find out whether an earlier attempt of the same call has failed too.
     let id = call.id.filter(|_| call.log_version >= LogVersion::RETRIES_COUNT_ONCE && !call.was_reported);
     let is_retry = id.is_some_and(|id| {
-        state.conditions.note_try(id, call.permit, call.outcome, last_granted, now.cluster)
+        state.conditions.note_try(id, call.permit, call.outcome, newest_permit, now.cluster)
     });
     // Pass the outcome to the circuit breakers, unless an earlier report has done so.
     let mut circuit_changes = Vec::new();
@@ -48,16 +49,17 @@ pub(super) fn apply_feedback(
             call.key,
             ended,
             call.log_version,
-            last_granted,
+            newest_permit,
             now.cluster,
         );
+        // Delay an operation or endpoint that keeps failing, if other calls need its limit.
         broken_action::hold(state, call, now);
     }
     // `answer` is `None` for releases that an older Tollgate version logged, because that version did not record vendors'
     // responses.
     if let Some(answer) = answer {
         let has_lowered_slots = adapt_slots::record_refusal(state, permits, call, answer, is_retry, now);
-        refusal::apply(state, call, answer, is_retry, has_lowered_slots, last_granted, now);
+        refusal::apply(state, call, answer, is_retry, has_lowered_slots, newest_permit, now);
         vendor_figures::apply(state, call, answer, now);
         if call.log_version >= LogVersion::SPENT_QUOTAS_PAUSE {
             spent_quota::apply(state, call, answer, now);
@@ -72,7 +74,7 @@ fn record_and_classify_outcome(
     state: &mut ResourceState,
     call: &ReportedCall,
     answer: Option<&VendorAnswer>,
-    last_granted: PermitId,
+    newest_permit: PermitId,
     now: ClusterTime,
 ) -> CallOutcome {
     if call.log_version < LogVersion::INTERMITTENT_503_IS_THROTTLING {
@@ -81,8 +83,9 @@ fn record_and_classify_outcome(
     let is_bare_503 = answer.is_some_and(|answer| answer.status == 503 && answer.wait.is_none());
     match call.outcome {
         CallOutcome::Ok => state.conditions.note_served(call.permit, now),
+        // `note_unavailable` records the 503, and returns whether it counts as a refusal.
         CallOutcome::ServerError
-            if is_bare_503 && !call.was_reported && state.conditions.note_unavailable(last_granted, now) =>
+            if is_bare_503 && !call.was_reported && state.conditions.note_unavailable(newest_permit, now) =>
         {
             return CallOutcome::Throttled;
         }

@@ -9,11 +9,15 @@ use super::{
 };
 use crate::model::*;
 
+/// The maximum numbers of entries in the random logs.
+const LONG_LOG: usize = 40;
+const SHORT_LOG: usize = 20;
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_grant_debits_every_limit_that_applies(log in random_log(permit_command(), 40)) {
+    fn a_grant_debits_every_limit_that_applies(log in random_log(permit_command(), LONG_LOG)) {
         for_each_transition(&log, |Transition { before, stamp, command, result, after }| {
             let Some((acquire, grant)) = new_grant(command, result) else { return Ok(()) };
             let earlier = counter_usage(before, stamp, &acquire.resource);
@@ -36,7 +40,7 @@ proptest! {
 
     #[test]
     fn returning_an_unused_permit_restores_the_counters(
-        log in random_log(permit_command(), 20),
+        log in random_log(permit_command(), SHORT_LOG),
         acquire in acquire(),
         delay_ns in 0u64..2_000_000_000,
     ) {
@@ -66,6 +70,7 @@ proptest! {
         let (given_back, _) = apply_to_copy(&granted, stamp, &give_back);
         let without_grant = counter_usage(&limiter, stamp, &name);
         for (counter, CounterAmounts { available, .. }) in counter_usage(&given_back, stamp, &name) {
+            // Only counters that are in use are listed, so there is no bound to check for any other counter.
             let available_max = without_grant.get(&counter).map_or(i64::MAX, |amounts| amounts.available);
             prop_assert!(available <= available_max, "{counter:?}: {available} > {available_max}");
         }

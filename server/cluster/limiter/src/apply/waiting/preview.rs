@@ -81,13 +81,16 @@ fn throttled_passages(
     now: Stamp,
 ) -> impl Iterator<Item = Passage> {
     let mut scopes = SmallVec::<[CallScope; 2]>::new();
+    // Circuit breakers that allow only test calls, and reduced rates, of the key or the whole resource.
     for key in state.conditions.rationed(&state.effective, caller.key, now.cluster) {
         scopes.extend(with_any_key(CallScope::of_key(key.clone())));
     }
+    // Rates that the limiter itself reduced, before log version 6.
     if !state.legacy_refused.is_empty() {
         let call = caller.scope();
         scopes.extend(state.legacy_refused.rationed(&call, now.cluster).flat_map(with_any_key));
     }
+    // Rates that the leader's controller has reduced.
     if !state.restrictions.is_empty() {
         let call = caller.scope_with_endpoint();
         scopes.extend(state.restrictions.paced(&call, now.cluster).flat_map(with_any_key));
@@ -115,6 +118,7 @@ fn limit_passages(state: &ResourceState, consumer: &Label, demands: &[Demand], n
         let budget = claim.as_ref().and_then(Claim::own_budget);
         let covered_in = claim.as_ref().and_then(|claim| claim.covered_in(now));
         let fits_in_reserve = covered_in == Some(Nanos::ZERO);
+        // Requests that accept any key wait in the line with the empty label.
         let any_key = (limit.scope == Scope::Key).then(Label::default);
         for scope_value in std::iter::once(&demand.scope_value).chain(&any_key) {
             if budget.is_some() {

@@ -1,4 +1,4 @@
-//! Calls with a stream of messages in both directions, over HTTP/2.
+//! Serves calls that stream in both directions over HTTP/2 in Connect, an RPC protocol that carries JSON or protobuf messages.
 //!
 //! Connect puts the same 5 bytes before each message as gRPC, and ends a stream with a message instead of trailers. So the gRPC
 //! service serves the stream, and its messages are translated one by one on their way: nothing is queued here, and
@@ -57,17 +57,18 @@ pub async fn call(
             &Status::unimplemented(problem),
         );
     }
-    let calls =
+    let requests =
         requests_to_grpc(MessageReader::new(Body::new(body), MESSAGE_BYTES_MAX, codec, method.input()));
-    let calls = Body::new(StreamBody::new(calls));
-    let (grpc_head, body) = rpc::open(state.grpc.clone(), head, calls).await.into_parts();
+    let requests = Body::new(StreamBody::new(requests));
+    let (grpc_head, body) = rpc::open(state.grpc.clone(), head, requests).await.into_parts();
     // If the call failed immediately, its status is in the headers.
     let mut response = match Status::from_header_map(&grpc_head.headers) {
         Some(status) => end_of_stream_response(&status, codec),
         None => {
             // The node's own responses need no size limit.
-            let answers = responses_to_connect(MessageReader::new(body, usize::MAX, codec, method.output()));
-            streaming_response(axum::body::Body::new(StreamBody::new(answers)), codec)
+            let responses =
+                responses_to_connect(MessageReader::new(body, usize::MAX, codec, method.output()));
+            streaming_response(axum::body::Body::new(StreamBody::new(responses)), codec)
         }
     };
     add_metadata(response.headers_mut(), &grpc_head.headers);
@@ -88,34 +89,34 @@ fn streaming_response(body: axum::body::Body, codec: Codec) -> Response {
 }
 
 /// Translates the client's messages to gRPC. An error ends the stream with that status.
-fn requests_to_grpc(calls: MessageReader) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
-    stream::try_unfold(calls, async |mut calls| {
-        let StreamItem::Message(message) = calls.next().await? else { return Ok(None) };
-        let message = calls.codec.decode(&calls.descriptor, message)?;
-        Ok(Some((Frame::data(rpc::add_envelope(NO_FLAGS, &message)), calls)))
+fn requests_to_grpc(requests: MessageReader) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
+    stream::try_unfold(requests, async |mut requests| {
+        let StreamItem::Message(message) = requests.next().await? else { return Ok(None) };
+        let message = requests.codec.decode(&requests.descriptor, message)?;
+        Ok(Some((Frame::data(rpc::add_envelope(NO_FLAGS, &message)), requests)))
     })
 }
 
 /// Translates the gRPC service's messages to Connect, followed by the end-of-stream message.
-fn responses_to_connect(answers: MessageReader) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
+fn responses_to_connect(responses: MessageReader) -> impl Stream<Item = Result<Frame<Bytes>, Status>> {
     // The state becomes `None` with the end-of-stream message, which ends this stream at the next poll.
-    stream::unfold(Some(answers), async |answers| {
-        let mut answers = answers?;
-        match next_response(&mut answers).await {
-            ControlFlow::Continue(message) => Some((Ok(Frame::data(message)), Some(answers))),
+    stream::unfold(Some(responses), async |responses| {
+        let mut responses = responses?;
+        match next_response(&mut responses).await {
+            ControlFlow::Continue(message) => Some((Ok(Frame::data(message)), Some(responses))),
             ControlFlow::Break(status) => Some((Ok(Frame::data(end_of_stream(&status))), None)),
         }
     })
 }
 
 /// Translates the service's next message to Connect, or breaks with the status that ends the stream.
-async fn next_response(answers: &mut MessageReader) -> ControlFlow<Status, Bytes> {
-    let message = match answers.next().await {
+async fn next_response(responses: &mut MessageReader) -> ControlFlow<Status, Bytes> {
+    let message = match responses.next().await {
         Ok(StreamItem::Message(message)) => message,
         Ok(StreamItem::End(trailers)) => return ControlFlow::Break(final_status(&trailers)),
         Err(status) => return ControlFlow::Break(status),
     };
-    match answers.codec.encode(&answers.descriptor, message) {
+    match responses.codec.encode(&responses.descriptor, message) {
         Ok(encoded) => ControlFlow::Continue(rpc::add_envelope(NO_FLAGS, &encoded)),
         Err(status) => ControlFlow::Break(status),
     }
@@ -162,6 +163,7 @@ impl MessageReader {
             }
             match self.body.frame().await.transpose()?.map(Frame::into_data) {
                 Some(Ok(data)) => self.received.extend_from_slice(&data),
+                // `into_data` returns a frame without data as `Err`. Such a frame holds the trailers.
                 Some(Err(trailers)) => {
                     return Ok(StreamItem::End(trailers.into_trailers().unwrap_or_default()));
                 }

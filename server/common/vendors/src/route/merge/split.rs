@@ -1,5 +1,8 @@
 //! Finds each call's result in the response to a batch.
 //!
+//! The batch's merge rule has pointers into the response's JSON: `results.at` leads to the list of results, a key's `at` to the
+//! value that identifies a result's call, and its `rejected_at` to the values of rejected calls.
+//!
 //! A response can mention a call more than once, such as in both its results and its errors. A call gets a result only if all
 //! mentions agree.
 
@@ -125,6 +128,7 @@ impl Batch<'_> {
             for (key_index, value) in item.keys.iter().enumerate() {
                 let value = match value {
                     KeyValue::Text(text) => text.clone(),
+                    // This key is the call's position in the batch.
                     KeyValue::Place => call_index.to_string(),
                 };
                 calls_by_key.insert((key_index, value), call_index);

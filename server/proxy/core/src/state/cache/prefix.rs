@@ -1,4 +1,6 @@
 //! The prefixes of cache keys. A write or a webhook invalidates responses by prefix.
+//!
+//! `records` are the ids of the vendor's records, such as contacts, that a request is about. `None` means that they are unknown.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +22,9 @@ pub const ALL: &str = "http/";
 /// The maximum number of cache key prefixes that the cluster invalidates for one reported write.
 const PREFIXES_MAX: usize = 500;
 
+/// An 18-character Salesforce id is an id of this length followed by a checksum.
+const SALESFORCE_SHORT_ID_LEN: usize = 15;
+
 /// The prefix for responses at one path: `http/<record>/<path hash>/`.
 ///
 /// The vendor's record, such as a contact, comes first, so that one prefix invalidates all responses about it. Proxies of version
@@ -40,7 +45,7 @@ pub fn of_path(records: Option<&[String]>, path: &str) -> String {
 /// not look like an id, such as `update_many`, the records count as unknown.
 ///
 /// The result is sorted, which puts a record's prefix last. The cluster replies with the cache version of the last prefix, and
-/// `skip_repeats` needs the record's.
+/// the setting `skip_repeats`, which skips a write that equals the last write to its record, needs the record's version.
 pub fn invalidated_by_write(records: Option<&[String]>, names: &[String]) -> Vec<String> {
     let forms: Option<Vec<_>> = names.iter().map(|name| IdForm::of(name)).collect();
     let Some(records) = records else { return vec![ALL.to_owned()] };
@@ -64,8 +69,7 @@ fn of_record(id: &str) -> String {
     } else if is_number(id) {
         id.to_owned()
     } else {
-        // An 18-character Salesforce id is the 15-character id followed by a checksum.
-        id[..15].to_owned()
+        id[..SALESFORCE_SHORT_ID_LEN].to_owned()
     };
     format!("{ALL}{name}/")
 }
