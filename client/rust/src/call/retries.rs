@@ -18,10 +18,11 @@ const UNKNOWN_RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The retry policy for vendor calls.
 ///
 /// The cluster decides whether a call may be repeated, from the vendor's response and the resource's retry budget. A call that
-/// never reached the vendor is always repeated. The delay
-/// before a retry is `base · 2ⁿ` plus up to 50% of jitter, or the response's `Retry-After` if that is longer. It counts from the
-/// response, and applies even if the cluster would grant a permit sooner. The retry then waits in the cluster's queue like any
-/// other request.
+/// never reached the vendor is always repeated.
+///
+/// The delay after try `n` is `base · 2ⁿ⁻¹` plus up to 50% of jitter, or the response's `Retry-After` if that is longer. It counts
+/// from the response, and applies even if the cluster would grant a permit sooner. The retry then waits in the cluster's queue
+/// like any other request.
 ///
 /// If `Retry-After` exceeds `delay_max` and the cluster has paused grants because of the response, the retry joins the queue
 /// after `delay_max`. If the cluster has not paused grants, the call ends, because the vendor would refuse an earlier retry.
@@ -188,10 +189,13 @@ impl Retries {
                 Retry::IfIdempotent => facts.idempotent && self.on_server_errors,
                 _ => false,
             },
+            // The vendor may have executed the call. Even a failure to connect may have come after a redirect.
             Observation::Unanswered | Observation::NoConnection => {
                 facts.cluster_advice() != Retry::No && facts.idempotent && self.on_timeouts
             }
+            // Nothing was sent.
             Observation::Unreached | Observation::Unsent => true,
+            // The call is no longer needed, or its failure is not known to be the vendor's.
             Observation::Unneeded | Observation::Failed | Observation::Inconclusive => false,
         }
     }

@@ -44,6 +44,7 @@ const MICROS: f64 = 1e6;
 /// The reduced rate or number of slots of one group of calls, and the progress of its rise.
 #[derive(Debug)]
 pub struct Allowance {
+    /// Whether `level`, `current` and `full` are a cost per second or a number of slots.
     unit: Unit,
     /// The value that the last cut has set, from which the allowance rises.
     level: f64,
@@ -117,7 +118,7 @@ impl Allowance {
         })
     }
 
-    /// Takes over a restriction of an earlier leader, with its present value as the level.
+    /// Takes over a restriction of an earlier leader, with its present value as the level. `None` unless it reduces a rate or slots.
     pub fn adopt(restriction: &Restriction, until: ClusterTime, now: ClusterTime) -> Option<Allowance> {
         let (unit, level, full, observed) = match restriction {
             Restriction::Rate(reduced) => {

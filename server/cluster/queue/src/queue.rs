@@ -3,6 +3,10 @@
 //! `enter` adds a request to the `ResourceQueue` of each resource that it accepts. After each change, `reschedule` lists that
 //! resource in `ready` if it has a request to check now, and in `timers` if a check is due later. The leader sleeps until
 //! `next_wake`, and then calls `take_turns` (`turns.rs`), which runs the checks.
+//!
+//! A request's *choices* are the resources that it accepts. An `alternative` is the index of a choice: 0 for the request's own
+//! resource, 1 for its first alternative. At each choice, the request joins a *flow*: the requests with the same priority and
+//! consumer that the same things block. A *line* holds the requests that one limit or other obstacle blocks now.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,7 +116,6 @@ impl<C> WaitingQueue<C> {
         self.last_waiter_id += 1;
         let id = WaiterId(self.last_waiter_id);
         let arrived_at = ArrivedAt::before(now, waiter.waited_for);
-        // A request waits at each resource that it accepts. `choices` yields their indexes: 0 for its own, then its alternatives.
         let choices = waiter.acquire.choices();
         let arrival = Arrival { at: arrived_at, id };
         let flows = choices
@@ -277,14 +280,15 @@ impl<C> WaitingQueue<C> {
         let (queueing, grouping) = limiter.queueing(&resource).unwrap_or_default();
         self.regroup(&resource, limiter);
         self.last_flow_id += 1;
-        let unused_flow_id = FlowId(self.last_flow_id);
+        let id_if_new_flow = FlowId(self.last_flow_id);
         let key = flow_key(limiter, &waiter.acquire, alternative);
         let now = self.now;
         let resource_queue = self.resource_queues.entry(resource.clone());
         let resource_queue =
             resource_queue.or_insert_with(|| ResourceQueue::new(grouping, now, queueing.ageing));
-        let flow = resource_queue.add_to_flow(key, arrival, &mut waiter.acquire, unused_flow_id);
+        let flow = resource_queue.add_to_flow(key, arrival, &mut waiter.acquire, id_if_new_flow);
         if waiter.max_wait.is_zero() {
+            // A request that may not wait gets one check, and does not count towards the resource's bounds.
             resource_queue.zero_wait.insert(arrival.id);
         } else {
             resource_queue.counts.add(&waiter.acquire.consumer, waiter.acquire.priority);
@@ -330,8 +334,7 @@ impl<C> WaitingQueue<C> {
 }
 
 impl<C> QueuedWaiter<C> {
-    /// A waiting request belongs to one flow (group of similar requests) at each resource that it accepts. Returns the index of
-    /// the resource that `flow` belongs to: 0 is the request's own resource, 1 its first alternative.
+    /// Returns the index of the choice at which the request is in `flow`.
     pub fn alternative(&self, flow: FlowId) -> Option<u32> {
         let position = self.flows.iter().position(|other| *other == flow)?;
         Some(position as u32)

@@ -1,4 +1,5 @@
-//! Applies one rule of a vendor's profile to a response, and adds the figures that it finds to a [`Report`].
+//! Applies one rule of a vendor's profile to a response, and adds the figures that it finds to a [`Report`]. A *figure* is a
+//! number or time that the vendor states, such as the remaining calls of a limit.
 //!
 //! A [`HeaderRule`] or a [`FieldRule`] finds the text, such as `99` in `total=100; remaining=99`. The rule's [`FigureMeaning`]
 //! parses that text and records the figure. An invalid value is only listed in [`Report::ignored`].
@@ -124,22 +125,23 @@ impl FigureMeaning {
         match self {
             FigureMeaning::RetryAfter(format) => report.record_wait(time_left(*format, text, received_at)?),
             FigureMeaning::Limit(limit) => {
-                let amount = amount(text)?;
-                report.figures_mut(limit).record_limit(amount);
+                let total = amount(text)?;
+                report.figures_mut(limit).record_limit(total);
             }
             FigureMeaning::Remaining(limit) => {
                 let left = count(text)?;
                 report.figures_mut(limit).record_remaining(left);
             }
             FigureMeaning::UsedOfLimit(limit) => {
-                let (left, amount) = used_of_limit(text)?;
+                let (left, total) = used_of_limit(text)?;
                 report.figures_mut(limit).record_remaining(left);
-                report.figures_mut(limit).record_limit(amount);
+                report.figures_mut(limit).record_limit(total);
             }
             FigureMeaning::Reset(limit, format) => {
                 let left = time_left(*format, text, received_at)?;
                 match limit {
                     Some(limit) => report.figures_mut(limit).record_reset(left),
+                    // Without a name, the time belongs to whichever limit refused the call.
                     None => report.resets_in = report.resets_in.max(Some(left)),
                 }
             }

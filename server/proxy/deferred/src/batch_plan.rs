@@ -70,6 +70,7 @@ fn is_charged_as_in_preset(call: &Call) -> bool {
 }
 
 /// Hashes the values on which the calls of one batch must agree: the method, batch endpoint, token, account and headers.
+/// Headers that do not affect the vendor's response, such as those for tracing, are left out.
 fn batch_hash(call: &Call, batch_path: &str, key: &Key) -> i64 {
     let head = &call.head;
     let params = &call.params;
@@ -123,7 +124,7 @@ struct OpenBatch {
 pub fn group_into_requests(calls: Vec<ReadyCall>, batch_size: usize, has_more: bool) -> Vec<Vec<ReadyCall>> {
     let mut requests = Vec::<Vec<ReadyCall>>::new();
     let mut open_batches = HashMap::<i64, OpenBatch>::new();
-    let mut last_batch = None;
+    let mut last_batch_index = None;
     for call in calls {
         // An overtaking call tests whether an earlier write is bad or the vendor is down, so it needs its own response.
         let hash = match call.batch {
@@ -141,14 +142,14 @@ pub fn group_into_requests(calls: Vec<ReadyCall>, batch_size: usize, has_more: b
             open.bytes += call.bytes;
         } else {
             open_batches.insert(hash, OpenBatch { index: requests.len(), bytes: call.bytes });
-            last_batch = Some(requests.len());
+            last_batch_index = Some(requests.len());
             requests.push(vec![call]);
         }
     }
 
     if has_more
         && requests.len() > 1
-        && let Some(last) = last_batch
+        && let Some(last) = last_batch_index
         && requests[last].len() < batch_size
     {
         requests.remove(last);

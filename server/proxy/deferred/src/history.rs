@@ -77,11 +77,12 @@ struct FailedCall {
 pub struct FailedAttempt<Id = CallId> {
     pub id: Id,
     pub cause: Cause,
-    /// How likely this kind of failure is to affect other calls too.
+    /// How likely this kind of failure is to affect other calls too. The history refines this guess into a [`FailureScope`].
     pub reach: Reach,
     /// The cause is no guess from the status: a rule of the preset or the route has recognised the vendor's response.
     pub is_by_error_rule: bool,
-    /// The call can wait for another attempt. Otherwise it becomes `unknown`, whoever is at fault.
+    /// The call can wait for another attempt. Otherwise it ends as `unknown` (the vendor may have performed it), whoever is at
+    /// fault.
     pub can_wait: bool,
     /// An earlier failure was blamed on this call.
     pub has_used_tries: bool,
@@ -169,15 +170,22 @@ impl<Id: Copy + Ord + std::hash::Hash> LineHistory<Id> {
         if self.failed_in_a_row.len() < OUTAGE_FAILURES_MIN {
             self.failed_in_a_row.insert(attempt.id);
         }
+        if attempt.reach == Reach::All {
+            return FailureScope::AllCalls;
+        }
+        if attempt.can_wait {
+            if self.is_blamed_without_proof(&attempt, failures, now - first_at) {
+                return FailureScope::ThisCall;
+            }
+            let next_call_goes_first = self.try_overtaking(&attempt, failures, now);
+            if next_call_goes_first {
+                return FailureScope::TestWithNextCall;
+            }
+        }
+
         // A probe or an overtaking call tests an earlier failure, and so does a retry.
         let confirms_earlier_failure = attempt.is_probe || attempt.is_overtaking || failures > 1;
-        if attempt.reach == Reach::All {
-            FailureScope::AllCalls
-        } else if attempt.can_wait && self.is_blamed_without_proof(&attempt, failures, now - first_at) {
-            FailureScope::ThisCall
-        } else if attempt.can_wait && self.try_overtaking(&attempt, failures, now) {
-            FailureScope::TestWithNextCall
-        } else if self.are_all_calls_failing() || confirms_earlier_failure {
+        if self.are_all_calls_failing() || confirms_earlier_failure {
             FailureScope::AllCalls
         } else {
             FailureScope::Undecided

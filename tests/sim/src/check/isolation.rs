@@ -16,6 +16,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     let resources = resources_of_permits(history, &operations);
     let mut request_ids = RequestIds::default();
     for operation in operations.iter().chain(&history.foreign_permit_operations()) {
+        // A bearer is a client's access token.
         let Some(bearer) = history.bearers.get(&operation.client) else { continue };
         let violation = match &operation.call.command {
             Command::Acquire(acquire) => {
@@ -74,6 +75,7 @@ fn resources_of_permits<'a>(
     });
     let reported =
         operations.iter().filter_map(grant_reply).map(|reply| (reply.grant.permit, reply.target.resource));
+    // Later entries replace earlier entries, so the log takes precedence.
     reported.chain(logged).collect()
 }
 
@@ -90,6 +92,7 @@ fn check_request(
 ) -> Option<&'static str> {
     let others = acquire.alternatives.iter().map(|alternative| &alternative.resource);
     let is_covered = others.chain([&acquire.resource]).all(|resource| bearer.covers(resource));
+    // `Reply::Command` is a result from the limiter, and `Reply::NotDone` is a failure without any effect.
     match operation.end {
         Some((_, Some(Reply::Command(_)))) if !is_covered => {
             Some("a request for a resource that the token does not cover is answered")

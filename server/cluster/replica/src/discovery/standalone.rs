@@ -16,9 +16,12 @@ use super::DiscoveryResponse;
 use crate::{
     backup::StateCopy,
     entry::Change,
-    members::{Incarnation, Members},
+    members::{Incarnation, Members, NodeId},
     storage::data_dir::DataDir,
 };
+
+/// The id of a node that has only ever run alone.
+const STANDALONE_ID: NodeId = 1;
 
 /// The state of a data directory whose cluster has never had a second member.
 #[derive(Clone, Debug)]
@@ -33,10 +36,10 @@ impl Standalone {
     /// Reads the state. Returns `None` if the cluster has ever had other members, or if the directory cannot be read. The replica
     /// reports read errors when it starts.
     pub fn read(data_dir: &Arc<DataDir>) -> Option<Standalone> {
-        // A node that has only ever run alone has id 1 and no fellow founders. Check that first, to avoid reading the log.
+        // Check the id and the founders first, to avoid reading the log.
         let founders = data_dir.founders().ok()?;
         let has_fellow_founders = founders.as_ref().is_some_and(|founders| !founders.is_standalone());
-        if data_dir.identity().node != 1 || has_fellow_founders {
+        if data_dir.identity().node != STANDALONE_ID || has_fellow_founders {
             return None;
         }
         let mut state = StateCopy::read(data_dir).ok()?;
@@ -55,7 +58,7 @@ impl Standalone {
     }
 }
 
-/// Whether the entry changes the membership, other than by changing the addresses of node 1. Returns true for an unreadable
+/// Whether the entry changes the membership, other than by changing the addresses of this node. Returns true for an unreadable
 /// change, so that a log that may belong to a larger cluster is never discarded.
 fn adds_another_member(entry: &Entry) -> bool {
     if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
@@ -64,7 +67,7 @@ fn adds_another_member(entry: &Entry) -> bool {
     let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data) else { return true };
     match minicbor::decode(change.get_context()) {
         // A change of addresses is recorded as adding the same member again.
-        Ok(Change::Add(member)) => member.id != 1,
+        Ok(Change::Add(member)) => member.id != STANDALONE_ID,
         _ => true,
     }
 }
@@ -88,7 +91,8 @@ impl ConflictingClusters {
     pub fn note(&mut self, address: &str, answer: &DiscoveryResponse) {
         let is_other_cluster = match answer {
             DiscoveryResponse::Cluster { members, .. } => {
-                members.with_incarnation(Some(self.own_incarnation)).is_none()
+                let this_node = members.with_incarnation(Some(self.own_incarnation));
+                this_node.is_none()
             }
             DiscoveryResponse::Empty { .. } => false,
         };

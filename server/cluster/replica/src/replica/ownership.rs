@@ -43,6 +43,7 @@ impl<C> Replica<C> {
         if !limiter.was_granted(permit) && limiter.has_resource(&report.resource) {
             return Err(rejected(CommandError::PermitNotFound));
         }
+        // A resource may remember the holder of a released permit for late reports.
         let holder = self.holder(permit).or_else(|| limiter.former_holder(&report.resource, permit));
         if holder.is_some_and(|holder| !self.can_access(token, team, permit, &holder)) {
             // Without its permit, the report must itself name the vendor's API key, if the resource has keys.
@@ -53,7 +54,7 @@ impl<C> Replica<C> {
     }
 
     /// In a list of held slots, hides the ids of the permits that the asking token cannot access. The slots stay listed, because
-    /// they are part of the resource's usage.
+    /// they are part of the resource's usage. A caller without a token sees all ids.
     pub(super) fn hide_foreign_permits(&self, held: &mut [HeldSlot], caller_token: Option<TokenId>) {
         let Some(id) = caller_token else { return };
         let limiter = self.machine.limiter();
@@ -90,5 +91,6 @@ impl<C> Replica<C> {
 
 /// Builds a rejection that looks like an ordinary error from the limiter.
 fn rejected(error: CommandError) -> Rejection {
+    // The call itself succeeds (`Ok`), and its reply carries the error.
     Box::new(Ok(Err(error).into()))
 }

@@ -20,7 +20,7 @@ use super::{super::fatal::Fatal, Effect, Replica};
 use crate::storage::WriteBatch;
 
 /// A write number that matches no `Ready`, because Raft numbers them from 1.
-const NO_WRITE: u64 = 0;
+const NO_READY: u64 = 0;
 
 /// Writes that are not durable yet, and the messages that wait for them.
 #[derive(Default)]
@@ -64,6 +64,7 @@ impl<C> Replica<C> {
     pub(super) fn drain_ready(&mut self, now: ClockReading) -> Result<(), Fatal> {
         while self.node.has_ready() {
             let ready = self.node.ready();
+            // If a seed is configured, replace the random election timeout that Raft may have drawn.
             self.seed_election_timeout();
             self.process_ready(ready, now)?;
             self.update_leadership(now);
@@ -74,6 +75,7 @@ impl<C> Replica<C> {
 
     fn process_ready(&mut self, mut ready: Ready, now: ClockReading) -> Result<(), Fatal> {
         self.send(ready.take_messages());
+        // Each read state confirms that this node was still the leader for a round of pending reads.
         let read_states = ready.take_read_states();
         let committed = ready.take_committed_entries();
         if self.committed.is_empty() {
@@ -106,7 +108,8 @@ impl<C> Replica<C> {
         }
         batch.entries = ready.take_entries();
         self.node.mut_store().append(batch.entries.clone());
-        self.arrivals.record(&batch.entries, now.monotonic);
+        let arrived_at = now.monotonic;
+        self.arrivals.record(&batch.entries, arrived_at);
         if ready.must_sync() {
             batch.hard_state = Some(ready.hs().cloned().unwrap_or_else(|| self.node.raft.hard_state()));
             batch.compact = self.writes.compact.take();
@@ -128,7 +131,7 @@ impl<C> Replica<C> {
             self.effects.push(Effect::Write(batch));
         }
         // No write has become durable, but this `Ready` finishes at once if it needs no write and no earlier write is pending.
-        self.finish_writes(if seeded_bug!("acknowledge-before-fsync") { number } else { NO_WRITE });
+        self.finish_writes(if seeded_bug!("acknowledge-before-fsync") { number } else { NO_READY });
     }
 
     /// Sends the messages that waited for the writes up to the number `persisted`, and tells Raft that those writes are durable.
@@ -154,8 +157,9 @@ impl<C> Replica<C> {
             && let Some(log_start) = self.writes.compact.take()
         {
             let hard_state = Some(self.node.raft.hard_state());
-            // This write keeps the default number 0, which matches no `Ready`, so Raft does not wait for it.
+            // Raft does not wait for this write.
             self.effects.push(Effect::Write(WriteBatch {
+                number: NO_READY,
                 compact: Some(log_start),
                 hard_state,
                 ..WriteBatch::default()

@@ -48,7 +48,7 @@ pub(super) fn count_by_rules(rules: &[RejectionRule], document: &Value) -> Recor
     let accepted_items = first.add_rejections(document, &mut records);
     if first.accepted_at.is_empty() {
         records.accepted = accepted_items;
-        // A rule without a test finds only the rejected records.
+        // A rule without a test finds only the rejected records, so the number of accepted records is unknown.
         records.hides_accepted = first.when.is_none();
     } else {
         records.accepted = first.count_accepted(document);
@@ -77,8 +77,8 @@ impl RejectionRule {
                 };
                 records.has_server_error |= is_server_error(failure);
             }
-            let ids = self.ids_at.as_ref().map_or(0, |pointer| pointer.select(item).len() as u64);
-            records.reject(count.max(ids), || self.reasons(item));
+            let id_count = self.ids_at.as_ref().map_or(0, |pointer| pointer.select(item).len() as u64);
+            records.reject(count.max(id_count), || self.reasons(item));
         }
         accepted_items
     }
@@ -116,7 +116,8 @@ impl RejectionTest {
     }
 }
 
-/// The items at a position, each with the number of records that it stands for.
+/// The items at a position, each with the number of records that it stands for. A single value is an item only if it is
+/// *stated*: not null, false, zero or empty.
 fn items<'v>(pointer: &Pointer, document: &'v Value) -> Vec<(&'v Value, u64)> {
     let values = pointer.select(document);
     if !pointer.has_wildcard()

@@ -28,7 +28,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// added to this margin, to cover the network round trip.
 const MARGIN: Duration = Duration::from_secs(1);
 
-const IDLE_MAX: usize = 512;
+const IDLE_CONNECTIONS_MAX: usize = 512;
 
 pub struct IdleConnection {
     pub connection: Connection,
@@ -110,7 +110,7 @@ impl Default for IdleConnections {
 
 impl IdleConnections {
     pub fn add(&mut self, idle: IdleConnection) {
-        if self.connections.len() >= IDLE_MAX {
+        if self.connections.len() >= IDLE_CONNECTIONS_MAX {
             self.connections.pop_front();
         }
         self.shortest_announced = self.shortest_announced.into_iter().chain(idle.announced).min();

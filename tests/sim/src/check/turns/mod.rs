@@ -52,6 +52,7 @@ struct QueueKey<'a> {
 
 /// A request that has reached a node.
 struct Arrival<'a> {
+    /// The request and its reply, as the client saw them. Unrelated to the vendor's operation in `QueueKey`.
     operation: &'a Operation<'a>,
     acquire: &'a Acquire,
     node: NodeId,
@@ -145,11 +146,17 @@ fn queue_key(acquire: &Acquire) -> QueueKey<'_> {
     QueueKey { resource, operation, consumer, subject, api_key: key, dimensions }
 }
 
+/// In which term and at what time a log entry was proposed.
+struct Proposal {
+    term: u64,
+    at: Nanos,
+}
+
 /// The facts from the log that decide whether a request was overtaken.
 struct QueueOrderChecker<'a> {
     history: &'a History,
-    /// The term and the proposal time of each stamped entry, by index.
-    proposals: BTreeMap<u64, (u64, Nanos)>,
+    /// The proposal of each stamped entry, by index.
+    proposals: BTreeMap<u64, Proposal>,
     /// How long before each grant the last pause, pace or stated wait had ended.
     time_since_throttling: BTreeMap<PermitId, Nanos>,
     /// The calls whose retries may wait for their earlier attempts.
@@ -162,7 +169,7 @@ impl<'a> QueueOrderChecker<'a> {
         let stamped = history.log().filter(|entry| entry.stamp.is_some());
         let proposals = stamped.filter_map(|entry| {
             let proposed_at = history.proposed.get(&(entry.index, entry.term))?;
-            Some((entry.index, (entry.term, *proposed_at)))
+            Some((entry.index, Proposal { term: entry.term, at: *proposed_at }))
         });
         QueueOrderChecker {
             history,
@@ -230,16 +237,16 @@ impl<'a> QueueOrderChecker<'a> {
     /// arrived first, or before an earlier entry was built. A request that is itself proposed is not in the
     /// queue until it is denied.
     fn was_queued(&self, other: &Arrival, winner: &Arrival, grant_entry: GrantEntry) -> bool {
-        let Some((_, proposed_at)) = self.proposals.get(&grant_entry.index) else {
+        let Some(proposal) = self.proposals.get(&grant_entry.index) else {
             return other.at < winner.at;
         };
         // Skip entries that were proposed at the same instant, because the leader handled no new requests between them.
         let previous_entry =
-            self.proposals.range(..grant_entry.index).rfind(|(_, (_, at))| at != proposed_at);
-        let arrived_before_previous_entry =
-            previous_entry.is_some_and(|(_, (term, at))| *term == grant_entry.term && *at > other.at);
+            self.proposals.range(..grant_entry.index).rfind(|(_, earlier)| earlier.at != proposal.at);
+        let arrived_before_previous_entry = previous_entry
+            .is_some_and(|(_, previous)| previous.term == grant_entry.term && previous.at > other.at);
         (other.at < winner.at || arrived_before_previous_entry)
-            && !self.was_in_pending_entry(other, *proposed_at)
+            && !self.was_in_pending_entry(other, proposal.at)
     }
 
     /// Whether the request was in an entry that was proposed but not yet applied at `at`, and that then denied it.

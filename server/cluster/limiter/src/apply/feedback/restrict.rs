@@ -31,7 +31,8 @@ impl Limiter {
             return Err(CommandError::StaleGeneration { current: state.generation });
         }
         request::check_key(&state.effective, &calls.key).map_err(CommandError::Invalid)?;
-        // Reduced slots are stored with their concurrency limit, and pauses and reduced rates with the resource.
+        // Reduced slots are stored with their concurrency limit, and the other kinds with the resource. `OwnWaits` means that a
+        // vendor's `Retry-After` delays only the call that received it.
         match restriction {
             Restriction::Slots(reduced) => {
                 let counter =
@@ -72,8 +73,8 @@ impl Limiter {
         commands
     }
 
-    /// Caps the total wait of a retry whose endpoint keeps failing while the vendor's other endpoints work. A longer wait would
-    /// keep the worker from making calls that can succeed. Returns `None` if no cap applies.
+    /// Caps the total wait of a retry whose endpoint is *broken*: it keeps failing while the vendor's other endpoints work. A
+    /// longer wait would keep the worker from making calls that can succeed. Returns `None` if no cap applies.
     pub fn wait_max(&self, stamp: Stamp, acquire: &Acquire) -> Option<Nanos> {
         let state = self.resources.get(&acquire.resource)?;
         let is_first_attempt = acquire.call_id.is_none();

@@ -18,11 +18,14 @@ use crate::{
 /// refuses only the calls of some operations, consumers or subjects, it also includes those properties of the request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BlockingKey {
+    /// The API key that the request names. Empty if it accepts any key.
     key: Label,
     /// One entry for each limit that applies: the limit's index, and the key, consumer or subject that selects its counter. The
     /// label is empty for a resource-wide limit, and for a per-key limit if the request accepts any key.
     counters: Box<[(u16, Label)]>,
+    /// Requests with the same coalesce key share the result of one call.
     coalesce_key: Option<CoalesceKey>,
+    /// Set for a retry, which may have to wait for the earlier attempts of its call.
     call_id: Option<CallId>,
     /// The groups of calls that the request belongs to, such as its operation, by the fields that current restrictions use.
     call_groups: Box<[CallScope]>,
@@ -53,12 +56,14 @@ impl BlockingKey {
 impl Limiter {
     /// Computes the request's [`BlockingKey`], which identifies everything that can block it. A consumer's requests with the same
     /// blocking key queue behind one another. Returns an empty blocking key if the resource does not exist.
+    ///
+    /// `alternative` selects the resource: 0 is the request's own, and 1 its first alternative.
     pub fn blocking_key(&self, acquire: &Acquire, alternative: u32) -> BlockingKey {
         let Some(acquire) = acquire.choice(alternative) else { return BlockingKey::default() };
         let Some(state) = self.resources.get(&acquire.resource) else { return BlockingKey::default() };
         let counters = enforced_counters(&state.effective, &acquire);
         let coalesce_key = self.team_coalesce_key(&acquire);
-        let grouping_fields = state.shapes();
+        let grouping_fields = state.grouping_fields();
         let mut call = CallLabels::from_request(&acquire, &acquire.key).scope_with_endpoint();
         // Log versions before 6 do not group calls by endpoint separately from their operation.
         if self.log_version < LogVersion::CONTROLLER_RESTRICTS {
@@ -82,7 +87,7 @@ impl Limiter {
     /// The resource's queueing settings, and the state on which each request's [`BlockingKey`] depends.
     pub fn queueing(&self, name: &ResourceName) -> Option<(Queueing, Grouping)> {
         let state = self.resources.get(name)?;
-        let grouping = Grouping { generation: state.generation, grouping_fields: state.shapes() };
+        let grouping = Grouping { generation: state.generation, grouping_fields: state.grouping_fields() };
         Some((state.effective.queueing, grouping))
     }
 
@@ -105,7 +110,7 @@ impl Limiter {
 impl ResourceState {
     /// Which fields identify the restricted groups of calls, for example "operation" or "key and subject". Log versions before
     /// 6 store these groups in `legacy_refused`, and later versions in `restrictions`.
-    fn shapes(&self) -> CallShapes {
+    fn grouping_fields(&self) -> CallShapes {
         if self.legacy_refused.is_empty() { self.restrictions.shapes() } else { self.legacy_refused.shapes() }
     }
 }
@@ -124,7 +129,8 @@ fn enforced_counters(resource: &Resource, acquire: &Acquire) -> Box<[(u16, Label
         };
         let uses_some = limit.weight(cost, &acquire.amounts) > 0;
         let applies = operations::applies(&limit.operations, &acquire.operation);
-        if uses_some && applies && !limit.shadow {
+        let is_enforced = !limit.shadow;
+        if uses_some && applies && is_enforced {
             counters.push((position, value));
         }
     }

@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 
 use minicbor::{Decode, Decoder, Encode, Encoder};
 
-/// A map with few entries. A `BTreeMap` would allocate room for at least eleven.
+/// A map with few entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SmallMap<K, V>(Vec<(K, V)>);
 

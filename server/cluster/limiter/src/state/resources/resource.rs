@@ -1,5 +1,8 @@
 //! The state of a resource. `limits/limit.rs` has the state of its limits. `redefine.rs` and `vendor_figures/tighten.rs`
 //! change its definition.
+//!
+//! Besides the limits, `availability` and `conditions` can block a *key* (a vendor credential) or the whole resource.
+//! [`ResourceState::gate`] combines these two. It leaves out `restrictions`, which concern groups of calls.
 
 use minicbor::{Decode, Encode};
 use smallvec::SmallVec;
@@ -191,16 +194,7 @@ impl ResourceState {
     ) -> Vec<CircuitChange> {
         let is_affected = |other: &Label| all_keys || other == key;
         let closed = self.conditions.forget(&self.effective.name, is_affected, last_granted, now.cluster);
-        // Clear the paused or slowed groups of calls, in each table that exists under this log version.
-        if version >= LogVersion::REFUSALS_DELAY_ONLY_SIMILAR_CALLS {
-            self.legacy_refused.forget(key, is_affected, last_granted);
-        }
-        if version >= LogVersion::CONTROLLER_RESTRICTS {
-            self.restrictions.resume(is_affected);
-            for restricted in self.limits.iter_mut().filter_map(|limit| limit.restricted_slots.get_mut()) {
-                restricted.retain(|counter| !is_affected(&counter.calls.key));
-            }
-        }
+        self.resume_call_groups(key, is_affected, last_granted, version);
         // Discard what the vendor has reported about the limits. `restore_written_limits` also restores their defined sizes.
         if key.is_empty() {
             self.restore_written_limits(last_granted, now);
@@ -212,6 +206,25 @@ impl ResourceState {
             self.availability.end_vendor_pauses_of_keys();
         }
         closed
+    }
+
+    /// Clears the paused or slowed groups of calls of the affected keys, in each table that exists under this log version.
+    fn resume_call_groups(
+        &mut self,
+        key: &Label,
+        is_affected: impl Fn(&Label) -> bool + Copy,
+        last_granted: PermitId,
+        version: LogVersion,
+    ) {
+        if version >= LogVersion::REFUSALS_DELAY_ONLY_SIMILAR_CALLS {
+            self.legacy_refused.forget(key, is_affected, last_granted);
+        }
+        if version >= LogVersion::CONTROLLER_RESTRICTS {
+            self.restrictions.resume(is_affected);
+            for restricted in self.limits.iter_mut().filter_map(|limit| limit.restricted_slots.get_mut()) {
+                restricted.retain(|counter| !is_affected(&counter.calls.key));
+            }
+        }
     }
 
     /// Whether permits can be granted for the key now, given its state, pauses, circuit breakers and reduced rates. If several of

@@ -2,6 +2,9 @@
 //!
 //! For example, an LLM call reserves 4,000 output tokens, and its response states 250. The settlement then has 250, so that the
 //! permit's release refunds the rest. The proxy also learns from that number how much similar calls should reserve.
+//!
+//! A *background* call gets its response at once, while the vendor works on. A later call fetches the result, and settles the
+//! background call's permit.
 
 use std::mem;
 
@@ -18,13 +21,15 @@ impl Meter {
         self.learn_query_cost(cost);
         let answer = self.take_answer(cost);
         let mut settlement = Settlement { answer, amounts: Vec::new(), background: None };
-        let Some(form) = &self.params.usage else { return settlement };
+
+        // The rest concerns only routes that count LLM tokens. The tally has the counts that the meter found in the body.
+        let Some(usage_form) = &self.params.usage else { return settlement };
         let tally = &self.found.tally;
         let llm = self.params.llm.as_deref();
 
         // Ignore an input of 0 unless this is an ordinary LLM call, because a background job reports 0 tokens until it is done.
         let is_foreground = llm.is_some_and(|llm_call| !llm_call.prompt.is_background);
-        let mut tokens = tally.tokens(form).filter(|tokens| tokens.input > 0 || is_foreground);
+        let mut tokens = tally.tokens(usage_form).filter(|tokens| tokens.input > 0 || is_foreground);
         // If the response states no tokens, estimate them from its text. Failing that, it is free if the route has `usage_optional`.
         if tokens.is_none() {
             if is_foreground
@@ -70,7 +75,9 @@ impl Meter {
         let estimate = prompts.estimate(llm_call);
         // The model may have continued after a stream that broke off.
         let output = if is_complete { text_tokens } else { text_tokens.max(estimate.output) };
-        let tokens = Tokens { input: self.found.early_input.unwrap_or(estimate.input), output };
+        // The start of a stream may have stated the input tokens.
+        let input = self.found.early_input.unwrap_or(estimate.input);
+        let tokens = Tokens { input, output };
         if is_complete {
             prompts.learn_output(llm_call, tokens, self.found.tally.id.clone());
         }

@@ -1,5 +1,7 @@
 //! Skips a PUT or PATCH that equals the last write to its record, on routes with `skip_repeats`.
 //!
+//! [`find`] runs before the write is sent. If it finds nothing, [`copy`] takes the vendor's response, and [`remember`] caches it.
+//!
 //! A *record* is an object at the vendor, such as a contact. Each write through any proxy raises the record's cache version in
 //! the cluster. The write's response is cached under that new version, so it stays valid at most until the next write. If two
 //! writes overlap, their order at the vendor is unknown, so neither response is cached.
@@ -36,6 +38,9 @@ const EQUAL_WRITE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Subtracted from the route's `skip_repeats` time, so that the cache's rounding to seconds cannot extend that time.
 const ROUNDING: Duration = Duration::from_secs(1);
 
+/// The lowest cache version, which stands for no write with another id format.
+const NO_OTHER_WRITE: u64 = 0;
+
 /// Returns the response to the last write, if this write repeats it.
 pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal> {
     let Some(skip_for) = call.params.route.skip_repeats else { return Ok(None) };
@@ -49,10 +54,15 @@ pub async fn find(call: &mut Call) -> Result<Option<Response<Buffered>>, Refusal
     // Ask the cluster which cached versions are valid. Clear `coalesce_key`, because a write's response stays in this proxy.
     cache::prepare_entry(call).await?;
     call.sharing.coalesce_key = None;
-    match (version_of_other_id_formats(call).await?, &mut call.sharing.entry) {
-        (Some(version), Some(entry)) => entry.alias_version = version,
+    let alias_version = version_of_other_id_formats(call).await?;
+    if let Some(version) = alias_version
+        && let Some(entry) = &mut call.sharing.entry
+    {
+        // This version is part of the key on disk, so responses from before a write with another id format are not found.
+        entry.alias_version = version;
+    } else {
         // Without an entry, the call neither reads from the cache nor writes to it.
-        (_, entry) => *entry = None,
+        call.sharing.entry = None;
     }
     if wants_fresh(call) {
         return Ok(None);
@@ -79,7 +89,7 @@ async fn lead_or_follow_equal_write(call: &mut Call) -> Result<(), Refusal> {
 /// The cache version of the last write that used a different id format than this call. `None` if nothing may be skipped now, for
 /// example because such a write is still in flight.
 async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, Refusal> {
-    let Some(name) = call.params.record_names.first() else { return Ok(Some(0)) };
+    let Some(name) = call.params.record_names.first() else { return Ok(Some(NO_OTHER_WRITE)) };
     let client = cache::cluster_client(call);
     // Each write also invalidates a key that stands for its id format. Ask when the keys of the other formats were invalidated.
     let mut checks = Vec::new();
@@ -89,7 +99,7 @@ async fn version_of_other_id_formats(call: &Call) -> Result<Option<u64>, Refusal
             checks.push(client.check_cache(CheckCacheRequest { resource, key: form.prefix().to_owned() }));
         }
     }
-    let mut version = 0;
+    let mut version = NO_OTHER_WRITE;
     for validity in call.wait.unless_shutdown(try_join_all(checks)).await?? {
         let Some(validity) = validity else { return Ok(None) };
         let is_cache_blocked = validity.usable_in.is_some();

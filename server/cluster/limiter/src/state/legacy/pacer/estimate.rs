@@ -4,6 +4,9 @@
 //! collects refusals (such as 429s) until they allow a conclusion. A refused rise confirms or raises the estimate. Refusals at
 //! the level lower it: sharply if they are *dense* (most calls), and in small steps if they are *thin* (occasional).
 //!
+//! The *pace* is the rate at which permits are granted now. A *cycle* is the time between two corrections of the estimate, and
+//! its *mean* is the rate that the vendor accepted in it. `share(rate, n)` is `n` percent of a rate.
+//!
 //! Four kinds of vendor mislead the estimate:
 //!
 //! - **A token bucket** accepts a rise beyond its rate, so the next level is too high. But the bucket is empty at each refusal, so
@@ -47,7 +50,7 @@ const NOISE_MAX: u64 = 200;
 const DENSE_SHARE: u64 = 400;
 const DENSE_REFUSALS: u64 = 4;
 
-/// A sample of thin refusals is complete with `THIN` refusals and this many calls.
+/// A sample of thin refusals is complete with `THIN` refusals and this many calls. Fewer refusals can be chance.
 const SAMPLE_CALLS: u64 = 20;
 
 /// A sample of thin refusals lowers the estimate at most to this percentage of the level.
@@ -95,7 +98,7 @@ pub(super) struct Estimate {
     /// That first refusal came after the pace had risen.
     #[n(4)]
     is_sample_of_rise: bool,
-    /// The refusals beyond the tolerated share, as in the CUSUM test.
+    /// The refusals beyond the tolerated share. Each refusal adds `ONE_REFUSAL`, and each grant subtracts that share.
     #[n(5)]
     score: u64,
     /// The refusals beyond `DENSE_SHARE`.
@@ -110,7 +113,7 @@ pub(super) struct Estimate {
     /// Set after thin refusals.
     #[n(9)]
     whole: Option<WholeLevels>,
-    /// The share of the calls that the vendor refuses at any rate.
+    /// The share of the calls that the vendor refuses at any rate, in thousandths. 0 unless random refusals were detected.
     #[n(10)]
     noise: u64,
     /// The vendor seems to count the gap between calls, so whole levels do not help.
@@ -217,6 +220,7 @@ impl Estimate {
         }
     }
 
+    /// Takes a call's cost out of the accepted total of each sample that began before its grant.
     pub fn not_accepted(&mut self, cost: u64, granted_at: ClusterTime) {
         for sample in self.samples().filter(|sample| sample.since < granted_at) {
             sample.accepted = sample.accepted.saturating_sub(cost);
@@ -259,6 +263,7 @@ impl Estimate {
             whole.step = observed.step;
         }
         let ended = self.cycle;
+        // Noise raises the threshold: a share of 10 % requires one more refusal.
         let is_dense = self.dense_score >= DENSE_REFUSALS * ONE_REFUSAL + 10 * self.noise;
         let ends_rise = observed.names_wait && observed.peak.is_some() && self.noise == 0;
         self.is_sample_of_rise |= ends_rise;
@@ -336,6 +341,7 @@ impl Estimate {
             0 if self.whole.is_some() => self.score >= THIN * ONE_REFUSAL && granted >= SAMPLE_CALLS / 2,
             0 if self.was_raised() && refused > DENSE_REFUSALS && 2 * refused >= granted => true,
             0 => refused >= THIN && granted >= SAMPLE_CALLS,
+            // A noise of 10 % requires 2.5 more refusals.
             noise => self.score >= THIN * ONE_REFUSAL + 25 * noise,
         }
     }
