@@ -5,6 +5,8 @@
 //! A call here is an RPC to a Tollgate node, not a request to a vendor. Its normal path has four steps, with simulated time
 //! between them: `send_call`, `receive_call`, `on_node_reply` and `deliver_reply`. If the sender gives up first (`time_out_call`),
 //! the node learns of that later (`deliver_cancellation`).
+//!
+//! The *history* records the run for the checkers. Each attempt of a command is one operation (`op`) in it.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -123,6 +125,7 @@ impl Simulation {
         let client = self.clients[index].number();
         let op = self.history.invoke(self.now, client, attempt.call.clone());
         let wait = attempt.wait();
+        // A foreign permit is a permit that this client was never granted.
         if attempt.uses_foreign_permit {
             self.history.foreign_permit_ops.insert(op);
         }
@@ -210,7 +213,8 @@ impl Simulation {
             self.history.arrive(self.now, op, node);
         }
         self.record_session_activity(node, &call, op);
-        self.deliver_to_replica(node, Event::Call(call, OpenCall::new(number, number)));
+        let reply_to = number;
+        self.deliver_to_replica(node, Event::Call(call, OpenCall::new(number, reply_to)));
     }
 
     /// Records a heartbeat or a request of a session, if the node is a leader that accepts it.

@@ -1,4 +1,6 @@
 //! Performs the replicas' effects, with the delays and faults of the scenario.
+//!
+//! A `NodeId` names a machine, and a `ProcessId` one of its successive processes. A `Beat` is a node's periodic status report.
 
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
@@ -42,6 +44,7 @@ impl Simulation {
             Effect::SendSnapshot { message, index } => self.send_snapshot(process, message, index),
             Effect::Write(batch) => self.write_batch(process, batch),
             Effect::TakeSnapshot(machine) => self.begin_snapshot(process, &machine),
+            // This answers the simulator's own request to transfer the leadership.
             Effect::Reply { caller: TRANSFER_CALL, .. } => self.on_transfer_reply(id),
             Effect::Reply { caller, result, .. } => {
                 if let Err(error) = &result {
@@ -111,6 +114,7 @@ impl Simulation {
 
         let reading = node.clock.read(self.now);
         let log_version = node.log_version;
+        // Each report echoes the latest timestamp that this process has received from the recipient.
         let echoes = running.echoes.clone();
         let others: Vec<_> = self.nodes.keys().copied().filter(|other| *other != id).collect();
         for to in others {

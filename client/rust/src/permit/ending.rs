@@ -47,8 +47,13 @@ pub(crate) async fn release_and_wait(
             let response =
                 attempt::call(client.nodes(), budget, |attempt| attempt.release(request.clone())).await;
             match into_released(response) {
-                // Send the release again, without the fields that the cluster rejected.
-                Err(error) if omits_rejected_fields && remove_rejected_fields(&mut request, &error) => {}
+                Err(error) if omits_rejected_fields => {
+                    // Send the release again, without the fields that the cluster rejected.
+                    let has_changed = remove_rejected_fields(&mut request, &error);
+                    if !has_changed {
+                        break Err(error);
+                    }
+                }
                 result => break result,
             }
         };
@@ -134,13 +139,11 @@ async fn release_until_lease_ends(
     loop {
         let response =
             client.call_in_background(held_until, |attempt| attempt.release(request.clone())).await;
-        match into_released(response) {
-            // Send the release again, without the fields that the cluster rejected.
-            Err(error) if remove_rejected_fields(request, &error) => {}
-            Err(error) => {
-                return tracing::debug!(%error, "could not release a permit; it expires with its lease");
-            }
-            Ok(_) => return,
+        let Err(error) = into_released(response) else { return };
+        // Send the release again, without the fields that the cluster rejected.
+        let has_changed = remove_rejected_fields(request, &error);
+        if !has_changed {
+            return tracing::debug!(%error, "could not release a permit; it expires with its lease");
         }
     }
 }

@@ -35,9 +35,12 @@ pub struct Machine {
     audit: Audit,
     proxies: Arc<WatchedProxies>,
     members: Arc<Members>,
+    /// The hash of `members`, which `set_members` keeps up to date.
     members_digest: u64,
     configuration: Configuration,
+    /// An upper bound on the wall time at which the last applied entry was proposed.
     wall_at_most: WallTime,
+    /// The index and term of the last applied entry.
     index: u64,
     term: u64,
 }
@@ -351,6 +354,7 @@ impl Machine {
     }
 
     /// Records a member's data directory and its highest log version, unless the member is known to have another directory.
+    /// An `incarnation` is the random id of a data directory.
     fn register(&mut self, registration: &Registration) -> Registered {
         let Registration { id, incarnation, log_version } = *registration;
         let Some(known) = self.members.by_id.get(&id) else { return Registered::NoMember(id) };

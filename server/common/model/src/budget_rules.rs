@@ -1,6 +1,8 @@
 //! Validates the budgets and the queue settings of a resource. See `validate.rs`.
 //!
 //! A budget's share of a limit has a reserve, which is guaranteed to its consumers, and a ceiling, which they cannot exceed.
+//!
+//! The `Validator` collects all violations: `range` checks bounds, and `contradiction` records a violation with its own message.
 
 use std::{collections::BTreeMap, collections::BTreeSet};
 
@@ -37,7 +39,8 @@ impl Resource {
         let mut reserved = BTreeMap::new();
         for (index, budget) in self.budgets.iter().enumerate() {
             let path = format!("budgets[{index}]");
-            if !names.insert(&budget.name) {
+            let is_new_name = names.insert(&budget.name);
+            if !is_new_name {
                 validator.contradiction(
                     &path,
                     "name",

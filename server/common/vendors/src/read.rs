@@ -3,6 +3,9 @@
 //! 1. Decide from the status, error codes and headers whether the response is a refusal or a known error.
 //! 2. Read the counts and times in the headers and the body (`figures.rs`), and mark the limits that have nothing left.
 //! 3. For a refusal, decide which calls must wait, and for how long.
+//!
+//! A [`Profile`] describes one vendor's responses. Its *refusal patterns* recognise that a limit was exceeded. Its *error rules*
+//! give the cause of an error, the [`Blame`]. Its `buckets` are the limits that refill steadily; the other limits are windows.
 
 use std::{iter, time::Duration};
 
@@ -45,9 +48,10 @@ impl Profile {
         rule: Option<&ErrorPattern>,
         received_at: Timestamp,
     ) -> Report {
-        let should_parse_body = !self.fields.is_empty() && body.len() <= BODY_BYTES_MAX;
-        let fields = if should_parse_body { json::parse(body) } else { None };
-        let mut report = self.build_report(response, fields.as_ref(), rule, received_at);
+        let has_rules_for_body = !self.fields.is_empty();
+        let should_parse_body = has_rules_for_body && body.len() <= BODY_BYTES_MAX;
+        let document = if should_parse_body { json::parse(body) } else { None };
+        let mut report = self.build_report(response, document.as_ref(), rule, received_at);
         if !report.limited {
             report.blame = report.blame.or_else(|| blame_by_protocol(response.status, body));
         }
@@ -181,6 +185,7 @@ impl Profile {
 
     /// The time until the last exhausted window resets, or else the reset that the vendor has stated without naming a limit.
     fn time_until_reset(&self, report: &Report) -> Option<Duration> {
+        // Leave out buckets, which have room again long before their reset.
         let windows = report.exhausted.iter().filter(|limit| !self.buckets.contains(*limit));
         let resets = windows.filter_map(|limit| report.figures_by_limit.get(limit)?.resets_in);
         let reset = resets.max().or(report.resets_in)?;

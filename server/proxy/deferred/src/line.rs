@@ -3,6 +3,9 @@
 //! A proxy *claims* a line in the store, spawns a task for each request, and *releases* the line when it is idle or must pause. A
 //! *probe* is a single call that is sent to test whether a failing line works again.
 //!
+//! A *request* carries one call, or a batch of merged calls. A line's `problem` is a code that says why it waits, such as
+//! `CREDENTIAL_REJECTED`. The code is empty if the line has no problem.
+//!
 //! Only about as many calls wait for a permit as were granted in the last two seconds. That is enough to use the whole rate. More
 //! calls would wait longer, and the cluster's queue lets a call that has waited long go before more urgent calls.
 
@@ -365,6 +368,7 @@ impl LineSender<'_> {
                 // A permit ends a wait for a limit, but does not show that a failing vendor works again.
                 !self.is_probing()
             }
+            // The call has its final state, or its batch was answered and has been split.
             Progress::Advanced => {
                 self.finished_calls += started_before - self.started_calls.len();
                 true
@@ -373,6 +377,7 @@ impl LineSender<'_> {
                 self.next_poll = self.next_poll.min(Instant::now() + delay + POLL_PAUSE);
                 true
             }
+            // A call steps aside if it has failed and lets the next of its ordered writes go first.
             Progress::Inconclusive | Progress::SteppedAside => false,
             // Release the line with a pause of zero. That stops the calls that wait for a permit, and the next claim starts
             // probing.

@@ -4,7 +4,7 @@
 //! [`record_optimistically`] predicts the row instead, and lets PostgreSQL fail the transaction if the prediction is wrong.
 //!
 //! No attempt begins while the call's *line* (its queue) is *held* for an operator. A *chain* is a sequence of writes that must
-//! be sent in order. In the SQL, state 1 is `sending` and state 2 is `blocked`.
+//! be sent in order. In the SQL, state 1 is `sending` and state 2 is `blocked` (waiting for another write of its chain).
 
 use std::collections::BTreeSet;
 
@@ -16,6 +16,12 @@ use crate::{
     sql::values,
 };
 
+/// The stored values for an absent task, batch, chain and sending proxy.
+const NO_TASK: i64 = 0;
+const NO_BATCH: i64 = 0;
+const NO_CHAIN: i64 = 0;
+const NO_SENDER: i64 = 0;
+
 /// One change that an [`Attempt`](crate::Attempt) asks the writer to commit, with a copy of the attempt's fields.
 #[derive(Clone)]
 pub(crate) struct Step {
@@ -24,14 +30,18 @@ pub(crate) struct Step {
     pub loaded: CallRow,
     /// Whether a blocked call of the same chain existed at that time.
     pub has_successor: bool,
+    /// The random id of the task that has loaded the call.
     pub task: i64,
     /// The number of the call's last attempt that has ended.
     pub last_ended: i64,
     /// Whether the store may already have the call as `sending`, because of an earlier step.
     pub is_begun: bool,
+    /// Whether the step adds to the line's count of requests. In a batch, this is set for only one call.
     pub counts_request: bool,
+    /// A hash that is equal for calls that may be merged into one request.
     pub batch: Option<i64>,
     pub may_have_been_performed: bool,
+    /// The failed attempts that count towards the retry limit.
     pub tries: i64,
     pub action: Action,
 }
@@ -58,12 +68,17 @@ impl StepResult {
     }
 }
 
-/// What a step does. The methods of `Attempt` with the same names explain the variants.
+/// What a step does.
 #[derive(Clone)]
 pub(crate) enum Action {
+    /// Marks the call as `sending`.
     Begin,
+    /// Lets the call wait again, for at least `delay`.
     PutBack { delay: Millis },
+    /// Lets the next call of the chain *overtake* this call. If the vendor performs that call, this call fails with `ending`.
+    /// With `needs_repeatable`, only a call that is safe to repeat may overtake.
     StepAside { ending: FinalState, needs_repeatable: bool },
+    /// Stores the call's final state and its result.
     Finish(FinalState),
 }
 
@@ -98,11 +113,12 @@ pub(crate) fn record(change: &mut Change<'_>, steps: Vec<Step>) -> Result<Vec<St
             && !fits_responses(&change.shared.settings, team_bytes, total_bytes, free_bytes)
         {
             results.push(StepResult::StoreFull);
-        } else if changed.insert(call.id) {
+        } else if !changed.contains(&call.id) {
+            changed.insert(call.id);
             begun += i64::from(begins_attempt);
             results.push(step.apply(&call, change)?);
         } else {
-            // Another step of this batch has changed the call since it was read.
+            // Another step of this transaction has changed the call since it was read.
             results.push(StepResult::Skipped);
         }
     }
@@ -144,6 +160,7 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
     // * the call is as expected, and is neither cancelled nor overtaking another call (a negative `due_at`);
     // * it is being sent already, or else its line is not held and the store has room;
     // * the chain that the step should empty ($11, or 0 for none) has no blocked call.
+    // `BETWEEN 2 AND 2` instead of `= 2` makes PostgreSQL use the right index.
     let unchanged = "SELECT 1 FROM tollgate_calls AS own JOIN tollgate_lines ON id = line JOIN tollgate_teams USING (team)
         WHERE seq = $1 AND nonce = $2 AND state = $3 AND attempt = $4 AND task = $5 AND result_bytes = $6 AND batch = $7
         AND callback = $8 AND is_cancelled = 0 AND own.due_at >= 0
@@ -164,7 +181,7 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
             call.callback as i64,
             team_bytes_max,
             total_bytes_max,
-            step.emptied_chain().unwrap_or(0),
+            step.emptied_chain().unwrap_or(NO_CHAIN),
         ]);
     }
     if let Some(server) = change.database.as_postgres() {
@@ -193,7 +210,7 @@ impl Step {
         if self.is_begun {
             CallRow { state: State::Sending, attempt: self.last_ended + 1, task: self.task, ..call }
         } else {
-            CallRow { state: State::Waiting, attempt: self.last_ended, task: 0, ..call }
+            CallRow { state: State::Waiting, attempt: self.last_ended, task: NO_TASK, ..call }
         }
     }
 
@@ -229,12 +246,12 @@ impl Step {
         if self.counts_request {
             change.count_request(call.line);
         }
-        let batch = self.batch.unwrap_or(0);
-        // After an attempt, a `sender` other than 0 records that the vendor may have performed the call.
-        let sender = if self.may_have_been_performed { change.shared.proxy } else { 0 };
+        let batch = self.batch.unwrap_or(NO_BATCH);
+        // After an attempt, the call keeps a `sender` only if the vendor may have performed it.
+        let sender = if self.may_have_been_performed { change.shared.proxy } else { NO_SENDER };
         // The row without an attempt under way. Each action below starts from it.
         let ended =
-            CallRow { tries: self.tries, sender, task: 0, batch, is_cancelled: false, ..call.clone() };
+            CallRow { tries: self.tries, sender, task: NO_TASK, batch, is_cancelled: false, ..call.clone() };
         match self.action {
             // An operator has cancelled the call during the attempt, so it must not wait again.
             Action::PutBack { .. } | Action::StepAside { .. } if call.is_cancelled => change.cancel(call)?,

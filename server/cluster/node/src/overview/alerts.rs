@@ -2,6 +2,8 @@
 //!
 //! This file gathers the facts about each resource for `ListAlerts`. `tollgate_presentation::alerts` decides which facts raise an
 //! alert. A template such as `hubspot/*` has one instance per tenant, such as `hubspot/acme`.
+//!
+//! A resource is *stopped* while it grants nothing. A *pause* is one cause of that. A *quota* is a limit for a day or longer.
 
 use std::collections::BTreeMap;
 

@@ -42,6 +42,9 @@ const DESCRIPTIVE_FIELDS: [&str; 24] = [
 /// The values with which an error field says that there was no error, besides zeros.
 const NO_ERROR: [&str; 7] = ["200", "false", "no error", "no_error", "none", "ok", "success"];
 
+/// The values with which `status` or `result` reports a failure.
+const FAILURE_WORDS: [&str; 4] = ["error", "fail", "failed", "failure"];
+
 /// The top-level fields of a JSON response. Field names are compared without case and separators.
 pub(super) struct Envelope<'v>(Vec<(String, &'v Value)>);
 
@@ -86,18 +89,18 @@ impl<'v> Envelope<'v> {
 
     /// Whether a status field reports a failure. For a read, `failed` does not count, because it may be the state of a job.
     pub fn has_failed_status(&self, may_write: bool) -> bool {
-        let words = if may_write { &["error", "fail", "failed", "failure"][..] } else { &["error"] };
+        let words = if may_write { &FAILURE_WORDS[..] } else { &["error"] };
         self.field_is_one_of("status", words)
             || self.field_is_one_of("result", words)
             || self.get("status") == false
             || self.get("code").as_u64().is_some_and(|code| (400..600).contains(&code))
     }
 
-    /// Whether the response has results. If the preset knows the error form, only the usual result fields count, because such
-    /// errors have extra fields.
+    /// Whether the response has results. `expects_errors` means that the vendor's preset knows errors with the response's HTTP
+    /// status. Then only the usual result fields count, because such errors have extra fields.
     pub fn has_results(&self, expects_errors: bool) -> bool {
         let is_result = |name: &str| match name {
-            "result" => !self.field_is_one_of("result", &["error", "fail", "failed", "failure"]),
+            "result" => !self.field_is_one_of("result", &FAILURE_WORDS),
             "id" | "data" | "results" => true,
             _ if name.starts_with("err") || DESCRIPTIVE_FIELDS.contains(&name) => false,
             _ => !expects_errors,
@@ -124,6 +127,7 @@ pub(super) fn is_error(error: &Value) -> bool {
     }
 }
 
+/// Whether a value is anything but null, false, zero, empty, or an object of nulls.
 pub(super) fn has_content(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().any(|field| !field.is_null()),
@@ -131,6 +135,7 @@ pub(super) fn has_content(value: &Value) -> bool {
     }
 }
 
+/// Whether the response has a list of `errors` whose entries all have the form of GraphQL errors.
 pub(super) fn is_graphql(top_level: &Envelope<'_>) -> bool {
     let has_data = top_level.0.iter().any(|(name, _)| name == "data");
     let is_graphql_error = |error: &Value| {

@@ -60,6 +60,7 @@ pub enum Attempt {
 impl Attempts {
     /// Makes the next attempt. Only a stored call has a `journal`, which records durably that the request may have been sent.
     pub async fn next(&mut self, call: &mut Call, journal: Option<&mut (dyn Journal + '_)>) -> Attempt {
+        // Connect first, so that the permit cannot expire during the handshake. Then wait for the permit.
         let acquired = match send::warm_up(call).await {
             Ok(connection_demand) => turn::wait(call, connection_demand).await,
             Err(refusal) => Err(refusal),
@@ -146,7 +147,8 @@ impl Attempts {
             Box::pin(ticket.report_findings(meter.take_final_findings())).await;
         }
         let result = Ok(Exchange::without_permit(response));
-        if token_status == AccessTokenStatus::Unchanged {
+        let is_token_replaced = token_status == AccessTokenStatus::Replaced;
+        if !is_token_replaced {
             return Box::pin(self.report_failure(call, ticket, result, failure)).await;
         }
         // Release the permit without reporting the error, because an expired access token must not open the key's circuit
@@ -171,6 +173,7 @@ impl Attempts {
     }
 
     /// Releases the permit of a call that has no access token, and waits for the refresh.
+    /// `grant` is the OAuth authorization from which the access tokens come.
     async fn wait_for_token(&mut self, call: &mut Call, ticket: Box<Ticket>, grant: Arc<Grant>) -> Attempt {
         let has_other_keys = cluster_chooses_key(call) && key_count(call) > 1;
         if has_other_keys && let Some(refusal) = grant.problem() {

@@ -36,6 +36,7 @@ impl Limiter {
         let all_keys = command.all_keys && key.is_empty();
 
         let state = self.resource_for_operator_action(name, key)?;
+        // This also forgets the vendor's responses to all permits up to `newest_permit`.
         let closed_circuits = state.resume(key, all_keys, newest_permit, log_version, now);
         self.note_circuit_changes(closed_circuits);
         self.finish_operator_action(name, key, OperatorAction::Resume)

@@ -125,6 +125,8 @@ fn correct_debit(
     let amount_before = debited.debit.amount();
     limits[limit_index].settle(params, debited, settlement, now);
 
+    // A window that opens with the first request stops granting around its end once it is more than half full. A raised debit
+    // can make it that full.
     if log_version >= LogVersion::EXTRA_COSTS_FILL_WINDOWS
         && debited.debit.amount() > amount_before
         && let Counters::Rate(counters) = &mut limits[limit_index].counters
@@ -138,6 +140,7 @@ fn correct_debit(
 fn longest_without_dimension(state: &ResourceState, permit: &Permit) -> Option<usize> {
     let limits = &state.effective.limits;
     let debited = permit.debits.iter().filter_map(|debited| state.position(debited.limit));
+    // A shadow limit is counted, but not enforced.
     let candidates = debited
         .filter(|limit_index| limits[*limit_index].dimension.is_none() && !limits[*limit_index].shadow);
     candidates.max_by_key(|limit_index| limits[*limit_index].kind.full_refill_time().unwrap_or(Nanos::ZERO))
@@ -233,7 +236,7 @@ fn debit_limit_and_budget(state: &mut ResourceState, consumer: &Label, demand: &
     let LimitState { counters, shares, by_consumer, .. } = &mut limits[demand.limit];
     let Counters::Rate(counters) = counters else { return };
     let scope_value = &demand.scope_value;
-    // `change` recreates a counter that was dropped as idle.
+    // The limit's own counter is aligned with no other window. `change` recreates a counter that was dropped as idle.
     LimitCounter::unaligned(params).change(counters, scope_value, params, now, |counter, params| {
         counter.debit(params, demand.amount, now);
     });

@@ -7,6 +7,8 @@
 //! A write is reported before it is sent, with the time for which it may be in flight. The responses that it affects are not
 //! cached during that time. So no stale response remains if the proxy is killed, or if the vendor applies the write after a
 //! timeout.
+//!
+//! A *result*, unlike such a response, is stored in the cluster itself (`coalesced`), so a write simply drops it.
 
 use crate::{
     LogVersion,
@@ -28,7 +30,7 @@ const NO_VERSION: u64 = 0;
 #[derive(Clone, Copy)]
 enum Teams {
     All,
-    /// Only the cached responses of this team (group of access tokens). `None` selects the cache that is shared by all callers
+    /// Only the cached responses of this team. `None` selects the cache that is shared by all callers
     /// without a private cache. See [`Limiter::result_owner`].
     Owner(Option<TokenId>),
 }
@@ -74,8 +76,8 @@ impl Limiter {
         let now = self.now.cluster;
         self.state_or_template(resource).ok_or(CommandError::ResourceNotFound)?;
 
-        // The reply states the version of the last prefix before and after this write. The earlier version is unknown if
-        // another write may be in flight.
+        // The reply states the version of the last prefix before and after this report, so that the proxy can detect whether
+        // another write has overlapped its own. The earlier version is unknown if another write may be in flight.
         let last_prefix = report.prefixes.last().map_or("", CoalesceKey::as_str);
         let hashes: Vec<_> = self.prefixes_of(resource, report.team, last_prefix).collect();
         let is_only_write = self.invalidations.is_only_write(resource, &hashes, report.write_id, now);

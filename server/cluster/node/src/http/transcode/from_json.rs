@@ -1,7 +1,7 @@
 //! Transcodes JSON to protobuf.
 //!
 //! The serde visitors here write protobuf bytes while they parse. Clients never see their error messages: after an error, the
-//! caller parses the JSON again with the lenient reader.
+//! caller parses the JSON again with a slower reader, which accepts looser forms (`25` for `"25s"`) and explains errors.
 
 use std::fmt;
 
@@ -87,7 +87,9 @@ enum Presence {
 /// Reads a JSON value, and writes it as the protobuf field with this `number`.
 struct ValueReader<'m> {
     number: u32,
+    /// The type of each value.
     kind: &'m Kind,
+    /// Whether the field is a single value, a list or a map.
     shape: Shape,
     protobuf: &'m mut Vec<u8>,
 }

@@ -2,6 +2,9 @@
 //! comparing the whole file with earlier runs.
 //!
 //! A record is an object at the vendor, such as a contact. The archive has the rows that earlier results files list as sent.
+//!
+//! Each row has an entry in the plan, with an `Action`. A `Changed` row is not sent, because it was already sent with different
+//! content. An entry may also have a `Doubt`: a `risk` to ask the user about, and the `safe_action` if the user declines to send.
 
 use std::collections::HashMap;
 
@@ -80,6 +83,7 @@ impl Survey<'_> {
     }
 
     /// Counts the calls of the file's imports that are newer than its oldest update, and belong to none of its rows.
+    /// The `unordered` calls among them belong to no chain (a sequence of writes that the proxy sends in order).
     async fn other_later_calls(&self) -> Result<LaterCalls, Failure> {
         let mut others = LaterCalls::default();
         let Some(oldest) = self.updates.iter().filter_map(|update| Some(update.write?.id)).min() else {
@@ -154,7 +158,7 @@ impl Survey<'_> {
             .iter()
             .any(|entry| entry.action != Action::Skip && entry.kind == CallKind::Create);
         self.plan.lacks_created_rows = has_creates && missing_by_archive > 0;
-        // An expired key does no harm if a results file still lists its row.
+        // An idempotency key that the proxy has forgotten does no harm if a results file still lists its row.
         self.plan.has_expired_keys = expired_keys > self.rows_only_in_results;
     }
 

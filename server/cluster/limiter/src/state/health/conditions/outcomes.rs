@@ -2,6 +2,9 @@
 //!
 //! A breaker that the resource defines counts successes and failures, such as a 500. Every key also has a built-in breaker,
 //! which opens only if the vendor rejects the key.
+//!
+//! A *breaker* holds the settings, and its *circuit* the state. `Conditions` has a health record with a circuit for each key, and
+//! one under the empty label for the whole resource.
 
 use super::{Conditions, EndedCall, resource_and_key};
 use crate::{
@@ -22,6 +25,8 @@ enum CircuitEffect {
 impl Conditions {
     /// Passes the outcome of a call to the circuit breakers, and returns the circuits that changed state. When a circuit closes,
     /// the rate of grants starts to rise gradually.
+    ///
+    /// `last_granted` is the newest permit so far. A circuit that closes now ignores later reports about permits up to that id.
     pub(crate) fn record_outcome(
         &mut self,
         resource: &Resource,
@@ -31,15 +36,16 @@ impl Conditions {
         last_granted: PermitId,
         now: ClusterTime,
     ) -> Vec<CircuitChange> {
-        // Only older log versions track failing actions. Otherwise the factor is 1.
+        // Under some older log versions, an action (endpoint or operation) that fails alone needs more failures to open the
+        // circuit. Otherwise the factor is 1.
         if resource.circuit_breaker.is_some() {
             self.track_failing_action(call, version);
         }
         let threshold_factor = self.threshold_factor(call.action);
 
-        let whole = Label::default();
+        let whole_resource = Label::default();
         let mut changes = Vec::new();
-        for entry_key in resource_and_key(&whole, key) {
+        for entry_key in resource_and_key(&whole_resource, key) {
             let Some(effect) = self.effect_on_circuit(resource, entry_key, call) else { continue };
             let Some(breaker) = resource.breaker_of(entry_key) else { continue };
             let condition = self.condition_mut(entry_key);
