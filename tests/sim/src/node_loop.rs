@@ -11,6 +11,8 @@ use tollgate_runtime::clock::ClockReading;
 
 use super::{events::SimEvent, node::ProcessId, simulation::Simulation};
 
+const WAKE_DELAY_NANOS_MIN: u64 = 1_000;
+
 impl Simulation {
     /// Passes an event to a node, and schedules a flush of its pending events.
     pub(super) fn deliver_to_replica(&mut self, id: NodeId, event: Event<CallNumber>) {
@@ -37,6 +39,7 @@ impl Simulation {
     }
 
     /// Runs one iteration of a node's event loop: flushes the replica, applies committed entries, and performs the effects.
+    /// After flushing and after applying, `observe` records the node's new entries, membership changes, snapshots and elections.
     pub(super) fn flush_node(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let now = node.clock.read(self.now);
@@ -68,13 +71,13 @@ impl Simulation {
         let node_time = node.clock.read(self.now).monotonic;
         let start_count = node.start_count;
         let Some(running) = &mut node.running else { return };
-        let wakes_at = running.replica.next_wake();
-        if wakes_at.is_none() || wakes_at == running.wakes_at {
+        let Some(wakes_at) = running.replica.next_wake() else { return };
+        if running.wakes_at == Some(wakes_at) {
             return;
         }
-        running.wakes_at = wakes_at;
+        running.wakes_at = Some(wakes_at);
         // Clock drift makes this time inexact. The replica is asked again when it wakes.
-        let left = Nanos(wakes_at.unwrap_or_default().0.saturating_sub(node_time.0).max(1_000));
+        let left = Nanos(wakes_at.0.saturating_sub(node_time.0).max(WAKE_DELAY_NANOS_MIN));
         self.event_queue.schedule(self.now + left, SimEvent::WakeReplica(ProcessId { id, start_count }));
     }
 }
@@ -85,6 +88,7 @@ fn apply_committed<C>(
     now: ClockReading,
     bytes_per_part: usize,
 ) -> Result<Vec<Effect<C>>, Fatal> {
+    // `apply_part` returns whether it applied any entry. `apply_all` applies the rest, and returns the effects.
     while replica.apply_part(now, bytes_per_part)? {}
     replica.apply_all(now)
 }

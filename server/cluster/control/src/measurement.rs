@@ -60,10 +60,11 @@ impl Unit {
     }
 }
 
-/// The evidence for lowering the allowance of a group of calls.
+/// The evidence for lowering the allowance of a group of calls. A *burst* is a run of refusals too dense to be random.
 pub struct Measurement<'a> {
     /// The group's recent attempts, oldest first.
     pub attempts: &'a [&'a Attempt],
+    /// When the group's first burst was detected.
     pub first_burst_at: ClusterTime,
     /// When the previous burst of refusals was detected.
     pub last_burst_at: ClusterTime,
@@ -79,7 +80,7 @@ pub struct Rates {
 }
 
 impl Measurement<'_> {
-    /// Estimates how long the vendor takes to start refusing when it gets too many calls. `period` is that of the stated limit.
+    /// Estimates how long the vendor takes to start refusing when it gets too many calls. `period` is that of a configured limit.
     pub fn reaction_time(&self, unit: &Unit, period: Nanos, now: ClusterTime) -> Nanos {
         let estimate = match unit {
             // Measure the time between bursts of refusals, because the period alone does not reveal it: a per-minute window
@@ -99,12 +100,12 @@ impl Measurement<'_> {
 
     /// Measures the last `period`, or the time since the last burst if that is longer.
     ///
-    /// The mean rate would underestimate the vendor's limit, because pauses and a low level leave capacity unused. So the
+    /// The mean rate would underestimate the vendor's limit, because pauses and a low allowance leave capacity unused. So the
     /// accepted rate is the highest mean over any [`BURST_ATTEMPTS_MAX`] or more consecutive attempts that end with the first
     /// refusal.
     ///
-    /// `is_window_exhausted` means that a burst of calls has probably used up the vendor's whole window. The peak rate of that
-    /// burst would overestimate the limit, so only the overall mean is used.
+    /// `is_window_exhausted` means that a spike of calls has probably used up the vendor's whole window. The peak rate of that
+    /// spike would overestimate the limit, so only the overall mean is used.
     pub fn rates(&self, period: Nanos, is_window_exhausted: bool) -> Rates {
         let end = if is_window_exhausted { self.burst.end() } else { self.burst.start() };
         let wanted_start = (end - period).min(self.last_burst_at);
@@ -136,6 +137,7 @@ impl Measurement<'_> {
     }
 }
 
+/// A configured limit's rate per second, and its period.
 #[derive(Clone, Copy)]
 pub struct StatedRate {
     pub rate: f64,

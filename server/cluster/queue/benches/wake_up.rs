@@ -110,8 +110,10 @@ impl Leader {
 
     /// Removes the requests that can be granted or have timed out, as on a leader with no Raft proposal in flight.
     fn take_turns(&mut self) -> Vec<Turn<u64>> {
+        let may_propose = |_: &ResourceName| true;
+        let copy_with_proposals = |_: &ResourceName| None;
         let grants_max = 1_000;
-        self.queue.take_turns(&self.limiter, self.now, &|_| true, &|_| None, grants_max)
+        self.queue.take_turns(&self.limiter, self.now, &may_propose, &copy_with_proposals, grants_max)
     }
 
     fn enqueue_and_cancel(&mut self) {

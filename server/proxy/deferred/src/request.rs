@@ -1,4 +1,6 @@
 //! Reads whether and how a caller defers its call, and converts a request to its stored form and back.
+//!
+//! A stored call waits in a queue, its *line*. `LineLabels` are that line's team, upstream, resource, consumer and priority.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
@@ -12,7 +14,7 @@ use tollgate_store::{Head, Key, LineLabels};
 
 use crate::{Deferred, no_store};
 
-const TEXT_BYTES_MAX: usize = 256;
+const SHORT_HEADER_BYTES_MAX: usize = 256;
 
 const BOOLEAN_WORDS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 
@@ -78,7 +80,7 @@ impl Deferral {
     ///
     /// By default, the writes of one subject to one path form a chain. Reads, calls that create a record and calls with metered
     /// usage are unordered. The route or the `Tollgate-Order` header can override this.
-    pub(crate) fn chain(&self, call: &Call, labels: &LineLabels, key: &Key) -> Option<i64> {
+    pub(crate) fn chain(&self, call: &Call, labels: &LineLabels, store_key: &Key) -> Option<i64> {
         let params = &call.params;
         // `records` has the ids of the records that the call changes. Routes use the id `new` for one that does not exist yet.
         let creates =
@@ -94,7 +96,7 @@ impl Deferral {
             Some(name) => ["name", "", name],
         };
         let values = [&*labels.team, &labels.resource].into_iter().chain(group);
-        Some(key.hash(&values.map(str::as_bytes).collect::<Vec<_>>()))
+        Some(store_key.hash(&values.map(str::as_bytes).collect::<Vec<_>>()))
     }
 
     /// Builds the request head for the store. The consumer and priority become headers, so that a new configuration cannot change
@@ -211,8 +213,8 @@ fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 fn short_header(headers: &HeaderMap, name: &str) -> Result<Option<String>, Refusal> {
     match headers.get(name).map(|value| value.as_bytes().trim_ascii()) {
         None | Some([]) => Ok(None),
-        Some(value) if value.len() <= TEXT_BYTES_MAX => Ok(Some(as_text(value))),
-        Some(_) => Err(Refusal::invalid(format!("{name}: must have at most {TEXT_BYTES_MAX} bytes"))),
+        Some(value) if value.len() <= SHORT_HEADER_BYTES_MAX => Ok(Some(as_text(value))),
+        Some(_) => Err(Refusal::invalid(format!("{name}: must have at most {SHORT_HEADER_BYTES_MAX} bytes"))),
     }
 }
 

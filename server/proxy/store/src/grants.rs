@@ -6,6 +6,9 @@
 //! The lock has no timeout, because its holder may already have used a single-use refresh token. Another proxy takes it over only
 //! if the holder is dead. The holder must be gone from `tollgate_proxies`, and either its database connection has ended, or the
 //! new proxy has the same name and so is its restart.
+//!
+//! In the row, `holder` is the id of the locking proxy, and `task` is a random id of the lock. Both are 0 while the grant is
+//! unlocked. `version` starts at 0, and rises whenever the vendor replaces the refresh token.
 
 use bytes::Bytes;
 

@@ -4,8 +4,13 @@
 //! things stop a line. A *problem*, such as an unreachable vendor, pauses it for a time. A *hold* stops it until an operator
 //! resumes it.
 //!
-//! In the SQL, `owner = 0` means unclaimed, and the states 0, 1 and 2 are waiting, sending and blocked by an earlier write.
-//! Queries say `state BETWEEN 0 AND 0` instead of `state = 0`, so that PostgreSQL uses the index on `(line, state, seq)`.
+//! In the SQL:
+//!
+//! * `owner = 0` means unclaimed, and an empty `hold` or `problem` means that the line has none.
+//! * `turn_at` is when the line's next permit is expected.
+//! * Calls with the same `chain` must be sent in order. `chain = 0` means unordered.
+//! * The states 0, 1 and 2 are waiting, sending and blocked by an earlier write of the chain.
+//! * Queries say `state BETWEEN 0 AND 0` instead of `state = 0`, so that PostgreSQL uses the index on `(line, state, seq)`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -125,7 +130,7 @@ impl Store {
         self.writer.write(move |change| claim(change, wanted)).await
     }
 
-    /// The first `max` calls of a line that are due. `None` if this proxy has lost the line, or a person has paused it.
+    /// The first `max` calls of a line that are due. `None` if this proxy has lost the line, or the line has a hold.
     pub async fn ready(&self, line: LineId, max: usize) -> Result<Option<Vec<ReadyCall>>> {
         let read = move |database: &mut dyn Database, shared: &Shared| {
             let owned = "SELECT id FROM tollgate_lines WHERE id = $1 AND owner = $2 AND hold = ''";
@@ -206,18 +211,21 @@ pub(crate) fn by_id(
     shared: &Shared,
     ids: impl Iterator<Item = LineId>,
 ) -> Result<BTreeMap<LineId, Line>> {
-    let runs = ids.collect::<BTreeSet<_>>().into_iter().map(|id| values![id]).collect();
-    let rows =
-        database.look_up(select_lines!("FROM tollgate_lines WHERE id = $1"), runs)?.into_iter().flatten();
+    let parameter_sets = ids.collect::<BTreeSet<_>>().into_iter().map(|id| values![id]).collect();
+    let rows = database
+        .look_up(select_lines!("FROM tollgate_lines WHERE id = $1"), parameter_sets)?
+        .into_iter()
+        .flatten();
     Ok(rows.map(|mut row| read_line(&mut row, shared)).map(|line| (line.id, line)).collect())
 }
 
 /// Makes this proxy the owner of the `wanted` lines, and returns them. Skips lines that another proxy has just claimed or paused.
 fn claim(change: &mut Change<'_>, wanted: Vec<Line>) -> Result<Vec<Line>> {
     let update = "UPDATE tollgate_lines SET owner = $2 WHERE id = $1 AND owner IN (0, $2) AND paused_until <= $3 RETURNING id";
-    let runs = wanted.iter().map(|line| values![line.id, change.shared.proxy, change.now]).collect();
+    let parameter_sets =
+        wanted.iter().map(|line| values![line.id, change.shared.proxy, change.now]).collect();
     let mut claimed = Vec::new();
-    for (line, updated) in wanted.into_iter().zip(change.database.query_each(update, runs)?) {
+    for (line, updated) in wanted.into_iter().zip(change.database.query_each(update, parameter_sets)?) {
         if !updated.is_empty() {
             claimed.push(line);
         }
@@ -318,7 +326,8 @@ fn read_line(row: &mut Row, shared: &Shared) -> Line {
         problem_since: row.integer(),
         next_permit_at: row.integer(),
         accepted: row.integer(),
-        // This column is `family`, the hash of the labels alone. Only the shared overflow line has that hash as its id.
+        // This column is `family`, the hash of the labels alone. Only the overflow line has that hash as its id. Calls share
+        // that line once their labels have too many lines.
         is_overflow_line: row.integer() == id,
         requests: row.integer() as u64,
         paced_for,

@@ -2,6 +2,9 @@
 //!
 //! Callers queue writes through a `Writer`. The thread's `Session` takes a batch from the queue, commits it, and only then
 //! replies. On PostgreSQL, a batch that only records attempts to send calls may take a fast path, with one round trip.
+//!
+//! A failover or a restore can lose commits, so that sent calls appear unsent. To detect that, each transaction stores its number
+//! and checks that the database still has the previous commit (`continuity::mark`).
 
 use std::{
     iter,
@@ -29,6 +32,9 @@ use crate::{
 
 /// The most writes in one transaction. This bounds the delay for a call that has a permit and must be recorded before it is sent.
 const BATCH_MAX: usize = 256;
+
+/// Makes `continuity::mark` skip its check for a lost commit.
+const NO_REQUIRED_COMMIT: i64 = 0;
 
 pub type Reply<T> = oneshot::Sender<Result<T>>;
 
@@ -310,11 +316,11 @@ impl Session {
             change.apply_side_effects()?;
         }
         let attempts = change.attempts;
+        // How far the search for tenants with an old encryption key has come.
         let last_resealed_tenant = change.last_resealed_tenant;
         let has_resumed_refreshes = change.has_resumed_refreshes;
-        // Make the commit fail if the database has lost this proxy's previous commit. A new server was checked above, so 0 skips
-        // that.
-        let required_commit = if is_new_server { 0 } else { self.last_commit.number };
+        // `set_up_connection` has already checked a new server for lost commits.
+        let required_commit = if is_new_server { NO_REQUIRED_COMMIT } else { self.last_commit.number };
         continuity::mark(&mut *database, shared.proxy, required_commit, self.transaction_number)?;
         database.commit()?;
 
@@ -334,10 +340,11 @@ impl Session {
     }
 
     /// Checks and registers a new connection, which may have reached an empty database, another store or an older copy.
-    /// Returns the store's id and the database's identity.
+    /// Returns the store's id and the database's identity, which changes with a restore or a switchover.
     fn set_up_connection(&self, database: &mut dyn Database, is_first_commit: bool) -> Result<(i64, String)> {
         let shared = &*self.shared;
         let store_id = schema::prepare(database, shared)?;
+        // With `starts_paused`, the operator asks to treat the database as a restored copy.
         let is_declared_copy = shared.settings.starts_paused && is_first_commit;
         let CheckedDatabase { identity, is_copy } =
             continuity::check(database, shared.proxy, &self.last_commit, is_declared_copy)?;

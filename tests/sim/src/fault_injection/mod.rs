@@ -33,6 +33,7 @@ impl Simulation {
     pub(super) fn inject_fault(&mut self, fault: Fault) {
         self.trace.add_to_digest(&[self.now.0, FAULT_TAG]);
         self.trace.log(self.now, || format!("FAULT {fault:?}"));
+        let nodes_manage_membership = self.scenario.begins_without_ids;
         match fault {
             Fault::Crash { target, downtime_ms } => self.crash(target, downtime_ms),
             Fault::CrashAll { downtime_ms } => self.crash_all(downtime_ms),
@@ -62,7 +63,7 @@ impl Simulation {
                 }
             }
             Fault::LowDisk { target, duration_ms } => self.fill_disk(target, duration_ms),
-            Fault::WipeDisk { target } if self.scenario.begins_without_ids => self.wipe_member(target),
+            Fault::WipeDisk { target } if nodes_manage_membership => self.wipe_member(target),
             Fault::WipeDisk { target } => self.destroy_data(target, DataLoss::WipedDisk),
             Fault::WipeMajority { downtime_ms } => self.wipe_majority(downtime_ms),
             Fault::StaleDisk { target, duration_ms } => self.start_from_stale_disk(target, duration_ms),
@@ -79,7 +80,7 @@ impl Simulation {
                 }
             }
             Fault::InterruptElection { duration_ms } => self.begin_interrupted_election(duration_ms),
-            Fault::AddMember if self.scenario.begins_without_ids => self.add_host(),
+            Fault::AddMember if nodes_manage_membership => self.add_host(),
             Fault::AddMember => self.add_member(),
             Fault::RemoveMember { target } => self.remove_member(target),
             Fault::RollingRestart { pause_ms } => self.schedule_rolling_restart(pause_ms),
@@ -144,7 +145,7 @@ impl Simulation {
         self.cut_off(id, until, direction);
     }
 
-    /// Blocks the node's peer messages in this direction.
+    /// Blocks the node's peer messages in this direction, including those of nodes that are still joining.
     pub(super) fn cut_off(&mut self, id: NodeId, until: Nanos, direction: Direction) {
         for other in
             self.nodes.keys().copied().chain(self.newcomers.network_ids()).filter(|other| *other != id)
@@ -185,10 +186,9 @@ impl Simulation {
     fn jump_wall_clock(&mut self, offset_ms: i64) {
         // The guarantees allow for one wrong wall clock in a quorum of right ones.
         let designated_node = 1 + self.scenario.seed % self.scenario.voters;
-        if self.scenario.voters as usize >= VOTERS_MIN
-            && self.removals.len() <= 1
-            && let Some(node) = self.nodes.get_mut(&designated_node)
-        {
+        let members_to_remove = self.removals.len();
+        let can_outvote_wrong_clock = self.scenario.voters as usize >= VOTERS_MIN && members_to_remove <= 1;
+        if can_outvote_wrong_clock && let Some(node) = self.nodes.get_mut(&designated_node) {
             node.clock.set_wall_offset_ms(offset_ms);
             self.coverage.hit("wall clock jumped");
         }

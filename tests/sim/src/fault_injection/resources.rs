@@ -1,4 +1,6 @@
 //! Faults in which the operator changes a resource while clients use it.
+//!
+//! Some faults need the scenario's *fleet*: workers that saturate a resource of their own, and report the vendor's responses.
 
 use tollgate_limiter::*;
 
@@ -20,7 +22,8 @@ impl Simulation {
     pub(super) fn pause_resource(&mut self, resource_number: usize, duration_ms: u64) {
         let pause = Pause { left: Some(Nanos::from_millis(duration_ms)), reason: Label::default() };
         let resource = workload::resource_name(resource_number);
-        let request = PauseResource { resource, key: Label::default(), pause };
+        let whole_resource = Label::default();
+        let request = PauseResource { resource, key: whole_resource, pause };
         self.submit_task(OperatorTask::Command(Command::PauseResource(request)));
     }
 
@@ -53,8 +56,9 @@ impl Simulation {
     pub(crate) fn maybe_lift_restrictions(&mut self, command: &Command) {
         let is_refusal =
             matches!(command, Command::Release(release) if release.outcome == CallOutcome::Throttled);
+        let are_faults_active = !self.is_healed;
         if is_refusal
-            && !self.is_healed
+            && are_faults_active
             && let Some(task) = self.pending_restriction_lift.take()
         {
             self.submit_task(task);

@@ -1,7 +1,8 @@
 //! Simulates a planned job (the *work*) on a copy of its resource, so that `Limiter::estimate` can say how long the job takes.
 //!
 //! A *group* is a number of identical vendor calls. To save steps, its calls are granted in *chunks*: many calls that are merged
-//! into one permit request.
+//! into one permit request. The copy's limits are *scaled* so that a chunk fits: 10 calls per second may become 1,000 calls per
+//! 100 seconds, which is the same sustained rate (`scaling.rs`).
 //!
 //! At each moment as many calls as possible are granted, starting with the groups that are furthest behind. When no call fits,
 //! time jumps to the first moment at which some group's chunk fits. That is accurate if limits free their capacity evenly. If

@@ -1,4 +1,5 @@
-//! Checks S1 in cluster time, by replaying the log's grants against a simple model of each limit.
+//! Checks guarantee S1, that no rate limit is exceeded in any interval. It replays the log's grants in cluster time against a
+//! simple model of each limit.
 //!
 //! The model debits each permit's [final weight](Settlements::final_weight), as if refunds were known in
 //! advance, and ignores debts (costs that turned out higher). It is therefore never stricter than the guarantee. When a
@@ -87,7 +88,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             let counter = counters.entry(id).or_insert_with(new_counter);
             counter.is_exact &= limit.dimension.is_none() && settlements.has_original_weight(grant.permit);
 
-            // Debit the grant from the model.
+            // Debit the grant from the model. A call that was never sent has no final weight.
             let Some(weight) = settlements.final_weight(grant.permit, limit, target.weight(limit)) else {
                 counter.model.record_unsent(rate_limit, unsent_at.get(&grant.permit).copied(), step.now);
                 continue;
@@ -238,7 +239,8 @@ impl Model {
     /// Records a grant whose call is never sent. It debits nothing, but may open a first-request window.
     fn record_unsent(&mut self, rate_limit: RateLimit, unsent_at: Option<ClusterTime>, now: Stamp) {
         if let (Model::FirstRequest(model), LimitKind::FixedWindow(window)) = (self, rate_limit.kind) {
-            model.record_unsent(window, unsent_at.unwrap_or(ClusterTime(u64::MAX)), now.cluster);
+            let never = ClusterTime(u64::MAX);
+            model.record_unsent(window, unsent_at.unwrap_or(never), now.cluster);
         }
     }
 

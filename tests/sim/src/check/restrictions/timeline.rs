@@ -1,7 +1,7 @@
 //! Derives from the log when each restriction (a pause, a lower rate or fewer slots) was in force, and which calls it covered.
 //!
 //! A restriction ends when it expires, when the leader replaces it, or when an operator edits or resumes the resource. Such an
-//! edit or resume begins a new *epoch*.
+//! edit or resume begins a new *epoch*. Guarantee S13 says, among other things, that no restriction outlives its epoch.
 
 use std::mem::discriminant;
 

@@ -40,7 +40,7 @@ const COUNTERS_MAX: usize = 10_000;
 
 /// Applies the limit amounts and remaining quotas in a vendor's response.
 pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &VendorAnswer, now: Stamp) {
-    let Some(permit) = call.permit else { return };
+    let Some(permit_id) = call.permit else { return };
     if !call.is_after_resource_change(state) {
         return;
     }
@@ -57,17 +57,18 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
 
         let source = figure_source(call, answer, state.effective.limits[limit_index].scope);
         if let Some(amount) = reported.amount {
-            adopt_amount(state, limit_index, amount, permit, source.as_ref(), now);
+            adopt_amount(state, limit_index, amount, permit_id, source.as_ref(), call.log_version, now);
         }
         // If this limit covers several LLM models, ignore a remaining quota that the vendor reports for just one of them.
         let is_of_one_model =
             source.is_some_and(|source| state.limits[limit_index].reported.has_several_models(&source));
+        let is_first_report_of_call = !call.was_reported;
         if let Some(stored_permit) = call.stored_permit
-            && !call.was_reported
+            && is_first_report_of_call
             && !is_of_one_model
             && let Some(remaining) = reported.remaining
         {
-            apply_remaining(state, limit_index, remaining, permit, stored_permit, call.log_version, now);
+            apply_remaining(state, limit_index, remaining, permit_id, stored_permit, call.log_version, now);
         }
     }
 }
@@ -88,18 +89,18 @@ fn figure_source(call: &ReportedCall, answer: &VendorAnswer, scope: Scope) -> Op
 /// Lowers or raises a limit to the amount that the vendor reported, but keeps it between `least_amount` and the defined amount.
 ///
 /// The reported amount is recorded even if it is not adopted, for status output and to recognise outdated reports.
-/// Older log versions pass no `source`, and for them a later report can never raise the limit again.
 fn adopt_amount(
     state: &mut ResourceState,
     limit_index: usize,
     reported_amount: u64,
-    permit: PermitId,
+    permit_id: PermitId,
     source: Option<&FigureSource>,
+    log_version: LogVersion,
     now: Stamp,
 ) {
     // The result also reflects the amounts of other accounts and models. It is `None` if a newer permit has reported an amount.
     let Some(combined_amount) =
-        state.limits[limit_index].reported.note_amount(reported_amount, source, permit, now.cluster)
+        state.limits[limit_index].reported.note_amount(reported_amount, source, permit_id, now.cluster)
     else {
         return;
     };
@@ -109,7 +110,7 @@ fn adopt_amount(
     let in_force = &state.effective.limits[limit_index].kind;
     let least = least_amount(state, limit_index, source);
 
-    let may_rise_again = source.is_some();
+    let may_rise_again = log_version >= LogVersion::LIMITS_FOLLOW_LATEST_VENDOR_REPORT;
     let upper_bound = if may_rise_again { defined } else { in_force };
     let adopted = upper_bound.at_most(combined_amount.max(least));
     if adopted != *in_force && state.limits[limit_index].counters.len() <= COUNTERS_MAX {

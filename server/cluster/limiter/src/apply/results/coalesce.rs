@@ -7,6 +7,9 @@
 //!
 //! **Invariant:** at most one call per key is in flight. This also holds after an invalidation: the outdated call continues, but
 //! its result is not cached.
+//!
+//! Each resource keeps its calls and results in `coalesced`. `result_ends` indexes the results of all resources by expiry, so the
+//! two must change together.
 
 use crate::{
     apply::{Limiter, acquiring::acquire::Decision},
@@ -34,6 +37,7 @@ impl Limiter {
             let problem = "cannot be combined with alternatives: a key belongs to one resource";
             return Err(CommandError::Invalid(Violation::new("coalesce_key", problem)));
         }
+        // Look up the request's own resource, which is choice 0, and validate the request against it.
         let own_resource = 0;
         let resource_position = self.check_choice(acquire, own_resource)?;
         let coalesced = &self.resources.at(resource_position).coalesced;
@@ -130,6 +134,7 @@ impl Limiter {
         {
             self.drop_result(resource, &evicted_key);
         }
+        // A team may fill only its share of the cluster's cache.
         let max_bytes_for_team = self.share(team, MAX_RESULT_BYTES);
         while let Some((resource, evicted_key)) =
             team.and_then(|team| self.result_ends.next_to_evict_of_team(team, max_bytes_for_team))

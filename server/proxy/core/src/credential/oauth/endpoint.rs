@@ -46,6 +46,7 @@ pub struct Endpoint {
     client_secret: Option<Secret>,
     /// The refresh token that the operator has configured. The server may have replaced it since.
     first_refresh_token: Option<Secret>,
+    /// Signs an *assertion*: a JWT that the client exchanges for an access token.
     private_key: Option<Secret>,
     subject: Option<Secret>,
     /// Whether Basic authentication form-encodes the client's id and secret, as the RFC says. Many servers expect them unencoded,
@@ -81,13 +82,14 @@ impl Endpoint {
     /// Reads the secrets again, and returns whether one has changed.
     pub fn reload(&self) -> bool {
         let mut has_changed = false;
-        for secret in self.secrets().chain(&self.subject).chain([&self.client_id]) {
+        for secret in self.confidential_values().chain(&self.subject).chain([&self.client_id]) {
             has_changed |= secret.reload();
         }
         has_changed
     }
 
-    fn secrets(&self) -> impl Iterator<Item = &Secret> {
+    /// The values that errors must not reveal. The client's id and the subject are loaded like secrets, but are not among them.
+    fn confidential_values(&self) -> impl Iterator<Item = &Secret> {
         self.client_secret.iter().chain(&self.first_refresh_token).chain(&self.private_key)
     }
 
@@ -114,7 +116,9 @@ impl Endpoint {
 
     /// A text that changes when the settings or secrets change. It contains the secrets, so it must not be logged.
     pub fn identity(&self) -> Arc<str> {
-        self.secrets().fold(self.fingerprint(), |text, secret| text + "\n" + &secret.current()).into()
+        self.confidential_values()
+            .fold(self.fingerprint(), |text, secret| text + "\n" + &secret.current())
+            .into()
     }
 
     /// Requests an access token with a refresh token, or else with an assertion or the client's credentials.
@@ -184,6 +188,7 @@ impl Endpoint {
 
         let mut body = Limited::new(body, RESPONSE_BYTES_MAX);
         let mut bytes = Vec::new();
+        // Treat a timeout like any other error in the body.
         while let Some(frame) =
             timeout_at(deadline, body.frame()).await.unwrap_or_else(|late| Some(Err(late.into())))
         {
@@ -300,7 +305,7 @@ impl Endpoint {
         // Field names are normalized, so `errordescription` finds `error_description`.
         let texts = ["error", "errordescription", "message"].iter().filter_map(|field| body.get(field));
         let mut detail = texts.fold(String::new(), |detail, text| format!("{detail}: {text}"));
-        for secret in self.secrets().map(Secret::current).chain(refresh_token.map(Arc::from)) {
+        for secret in self.confidential_values().map(Secret::current).chain(refresh_token.map(Arc::from)) {
             detail = detail.replace(&*secret, "…");
         }
 

@@ -1,5 +1,7 @@
 //! The first phase of a call: checks the caller's token, selects the instance, and reads the body.
 //!
+//! An *upstream* is a resource or template that the proxy serves, together with its vendor.
+//!
 //! The *instance* is the resource whose limits apply, such as `hubspot/4711` for a tenant of the template `hubspot/*`. The
 //! caller's Tollgate token must allow that instance, and is checked before the proxy reads a body or a tenant's files.
 //!
@@ -39,9 +41,11 @@ pub async fn admit(
 ) -> Result<AdmittedRequest, Refusal> {
     let (mut parts, body) = request.into_parts();
     let upstream = &instances.upstream;
+    // The base path is the part of the URL's path before the vendor's own path. It may name a tenant.
     let base = BasePath::read(upstream, is_dedicated, &mut parts)?;
     let mut wait = Wait::begin(upstream, &parts, arrived, background)?;
 
+    // Remove the caller's Tollgate token from the request, so that the vendor never sees it.
     let secret = leaks::take_token(&mut parts)?;
     if upstream.selector.by_model {
         return Box::pin(admit_by_model(&instances, parts, body, &base, secret, wait)).await;

@@ -2,6 +2,7 @@
 //!
 //! Input tokens are estimated from the prompt's size, using the median tokens per size of similar recent prompts. Those prompts
 //! may have been cheap because the vendor had cached them, so the estimate is never below this prompt's uncached part.
+//! A prompt's *size* is a rough count of its tokens, from the length of its text and from its other inputs.
 //!
 //! Output tokens are estimated as the 90th percentile of the outputs of similar calls, weighted by their size.
 
@@ -49,7 +50,7 @@ struct CallKind {
     path: String,
 }
 
-/// A call's kind, model and forms of input.
+/// A call's kind, model and the types of input that it has besides text, such as images or audio.
 type InputKey = (CallKind, Option<String>, Inputs);
 
 /// The size of an earlier prompt, and the input tokens that the vendor counted for it.
