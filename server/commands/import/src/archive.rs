@@ -52,7 +52,8 @@ impl Archive {
         })
     }
 
-    /// Adds a file of results. Add the newest file first. The other arguments are those of the current run.
+    /// Adds a file of results. Add the newest file first. The other arguments are those of the current run: `label` has its
+    /// import and tag, on which idempotency keys depend, and `fields` are the fields of a response that get a column.
     pub fn add(
         &mut self,
         sheet: &Sheet,
@@ -117,7 +118,7 @@ impl Archive {
         Ok(index)
     }
 
-    /// Takes an older file's cells if the newer file lacks a field, or was written after the response had expired.
+    /// Takes an older file's cells if only that file has the whole result: a response, and a column for each wanted field.
     fn fill_missing_result(
         &mut self,
         index: usize,

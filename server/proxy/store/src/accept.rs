@@ -44,22 +44,27 @@ pub enum Acceptance {
     Full(CapacityLimit),
 }
 
-/// A new call, encrypted and hashed. As in the tables, the hash 0 means "none". `NewCall` explains most fields.
+/// A new call, encrypted and hashed. As in the tables, the hash 0 means "none".
 pub(crate) struct SealedCall {
     labels: LineLabels,
     /// A hash of the labels. It is also the id of the family's overflow line.
     family: i64,
     /// The id of the line for the call's partition.
     own_line: LineId,
+    /// The call's encoded cost. A new line keeps it as the cost of a typical call.
     demand: String,
     /// The random part of the call's id.
     nonce: i64,
     chain: i64,
     /// The hashes of the idempotency key, the request and the credential, by which a repeated call is recognised.
     identity: Identity,
+    /// Whether a failed call with the same idempotency key is erased in favour of this call.
     replaces_failed: bool,
+    /// An earlier call that gives up its idempotency key to this call, but stays in the store.
     takes_key_from: Option<CallId>,
+    /// Whether the call overwrites earlier writes of its chain, and so must not be retried after a later write.
     overwrites: bool,
+    /// A hash that is equal for calls that may be merged into one request.
     batch: i64,
     /// A hash of the callback URL's path.
     webhook: i64,
@@ -117,7 +122,7 @@ impl SealedCall {
     }
 }
 
-/// The parts of the database that a batch of new calls depends on. It is updated as the calls are added.
+/// The parts of the database that the new calls of one transaction depend on. It is updated as the calls are added.
 struct PendingInserts {
     /// The sequence number of the newest call.
     last_seq: i64,
@@ -164,7 +169,7 @@ pub(crate) enum WhenFull {
     TryRest,
 }
 
-/// Stores the calls that are new and fit.
+/// Stores the calls that are new and fit, in the open transaction `change`.
 pub(crate) fn insert(
     change: &mut Change<'_>,
     calls: Vec<SealedCall>,
@@ -250,16 +255,16 @@ impl PendingInserts {
         calls: &[SealedCall],
     ) -> Result<BTreeMap<LineId, i64>> {
         let lines: BTreeSet<_> = calls.iter().flat_map(|call| [call.own_line, call.family]).collect();
-        let runs = lines.into_iter().map(|id| values![id]).collect();
-        let rows = database.look_up("SELECT id, accepted FROM tollgate_lines WHERE id = $1", runs)?;
+        let parameters = lines.into_iter().map(|id| values![id]).collect();
+        let rows = database.look_up("SELECT id, accepted FROM tollgate_lines WHERE id = $1", parameters)?;
         Ok(rows.into_iter().flatten().map(|mut row| (row.integer(), row.integer())).collect())
     }
 
     fn read_lines_left(database: &mut dyn Database, families: BTreeSet<i64>) -> Result<BTreeMap<i64, i64>> {
         let select = "SELECT $1, COUNT(*), COUNT(*) FILTER (WHERE waiting + sending + blocked > 0) FROM tollgate_lines WHERE family = $1";
-        let runs = families.into_iter().map(|family| values![family]).collect();
+        let parameters = families.into_iter().map(|family| values![family]).collect();
         let mut lines_left_by_family = BTreeMap::new();
-        for mut row in database.look_up(select, runs)?.into_iter().flatten() {
+        for mut row in database.look_up(select, parameters)?.into_iter().flatten() {
             let family = row.integer();
             let lines = row.integer();
             let busy_lines = row.integer();

@@ -10,6 +10,9 @@ use crate::{
     sql::{Database, values},
 };
 
+/// The hash of a missing idempotency key or credential.
+const NO_HASH: i64 = 0;
+
 /// The call that already has the idempotency key of a new call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExistingCall {
@@ -40,14 +43,14 @@ pub enum Difference {
     Credential,
 }
 
-/// The hashes by which a call is recognised. All are 0 for a call without an idempotency key.
+/// The hashes by which a call is recognised. All are `NO_HASH` for a call without an idempotency key.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Identity {
     /// The hash of the idempotency key.
     pub key: i64,
     /// The hash of the method, path, query and body.
     pub request: i64,
-    /// The hash of the caller's vendor credential, or 0 if the call has none.
+    /// The hash of the caller's vendor credential, or `NO_HASH` if the call has none.
     pub credential: i64,
 }
 
@@ -78,7 +81,7 @@ impl Identity {
                 &[&labels.team, &labels.resource, idempotency_scope, idempotency_key].map(String::as_bytes),
             ),
             request: secret.hash(&[head.method.as_bytes(), head.target.as_bytes(), body]),
-            credential: credential_hash.as_ref().map_or(0, |hash| secret.hash(&[hash.as_bytes()])),
+            credential: credential_hash.as_ref().map_or(NO_HASH, |hash| secret.hash(&[hash.as_bytes()])),
         }
     }
 }
@@ -94,10 +97,12 @@ impl CallsByKey {
                 (SELECT consumer FROM tollgate_lines WHERE id = line) FROM tollgate_calls WHERE idempotency_key = $1 AND idempotency_key <> 0
             UNION ALL SELECT idempotency_key, request_hash, credential, seq, nonce, state, CAST(1 AS BIGINT), 0, chain, 0,
                 (SELECT consumer FROM tollgate_imports WHERE id = import_id) FROM tollgate_keys WHERE idempotency_key = $1";
-        let runs =
-            identities.filter(|identity| identity.key != 0).map(|identity| values![identity.key]).collect();
+        let parameters = identities
+            .filter(|identity| identity.key != NO_HASH)
+            .map(|identity| values![identity.key])
+            .collect();
         let mut known = BTreeMap::new();
-        for mut row in database.look_up(select, runs)?.into_iter().flatten() {
+        for mut row in database.look_up(select, parameters)?.into_iter().flatten() {
             let identity = Identity { key: row.integer(), request: row.integer(), credential: row.integer() };
             let id = CallId::read(&mut row);
             let earlier = ExistingCall {
@@ -118,7 +123,7 @@ impl CallsByKey {
     /// Returns the stored call with the idempotency key of `new`, and says how the two calls differ.
     pub fn find(&self, new: Identity) -> Option<ExistingCall> {
         let (stored, earlier) = self.0.get(&new.key)?;
-        let both_have_credentials = stored.credential != 0 && new.credential != 0;
+        let both_have_credentials = stored.credential != NO_HASH && new.credential != NO_HASH;
         let difference = if stored.request != new.request {
             Some(Difference::Request)
         } else if both_have_credentials && stored.credential != new.credential {
@@ -131,7 +136,7 @@ impl CallsByKey {
 
     /// Adds a call that was just accepted, so that a repeat within the same transaction is found too.
     pub fn add(&mut self, identity: Identity, earlier: ExistingCall) {
-        if identity.key != 0 {
+        if identity.key != NO_HASH {
             self.0.insert(identity.key, (identity, earlier));
         }
     }

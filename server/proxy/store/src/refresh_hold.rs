@@ -90,9 +90,11 @@ pub(crate) fn apply(shared: &Shared, hold: RefreshHold) {
     }
 }
 
+/// Sets the stored hold, and the hold that `undo` would restore, to `RefreshHold::None` (0).
 fn resume(change: &mut Change<'_>) -> Result<bool> {
     let resume = "UPDATE tollgate_store SET refresh_hold = 0, earlier_refresh_hold = 0 WHERE refresh_hold > 0 RETURNING id";
     let was_held = !change.database.query(resume, values![])?.is_empty();
+    // The writer clears this proxy's copy of the hold only after the commit.
     change.has_resumed_refreshes = true;
     Ok(was_held)
 }

@@ -41,16 +41,16 @@ impl Store {
         self.reader.read(move |database, _| next_writes(database, &after)).await
     }
 
-    /// Returns the first unfinished calls (`state <= 2`) of each chain. `chains` maps the id of a chain to the most calls to
-    /// return for it.
+    /// Returns the first unfinished calls of each chain. `chains` maps the id of a chain to the most calls to return for it.
     pub async fn fronts_of_chains(&self, chains: &BTreeMap<i64, i64>) -> Result<Vec<Vec<ChainedCall>>> {
+        // The states up to 2 are `Waiting`, `Sending` and `Blocked`, so the blocked calls come last.
         let select = "SELECT seq, nonce, line FROM tollgate_calls WHERE chain = $1 AND chain <> 0 AND state <= 2 ORDER BY state, seq LIMIT $2";
-        let runs = chains.iter().map(|(chain, max)| values![*chain, *max]).collect();
-        let fronts = self.reader.read(move |database, _| database.query_each(select, runs)).await?;
+        let parameters = chains.iter().map(|(chain, max)| values![*chain, *max]).collect();
+        let fronts = self.reader.read(move |database, _| database.query_each(select, parameters)).await?;
         Ok(fronts.into_iter().map(read_chained_calls).collect())
     }
 
-    /// Counts the writes that an import has made to a resource after a call.
+    /// Counts the writes that an import has made to a resource after a call. The team, resource and consumer identify the import.
     pub async fn later_writes(&self, import: LineLabels, after: CallId) -> Result<LaterWrites> {
         let select = "SELECT COUNT(*), COUNT(*) FILTER (WHERE chain = 0) FROM (
                 SELECT chain FROM tollgate_calls WHERE seq > $1 AND idempotency_key <> 0 AND state <> 5
@@ -91,6 +91,7 @@ pub(crate) fn superseded(database: &mut dyn Database, ids: &[CallId]) -> Result<
     for (id, row) in ids.iter().zip(rows) {
         let Some(mut row) = row else { continue };
         let is_superseded = row.integer() != 0;
+        // Whether the call replaces the data that other writes of its chain have set.
         let overwrites = row.integer() != 0;
         let chain = row.integer();
         if is_superseded {

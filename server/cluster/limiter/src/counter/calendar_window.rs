@@ -11,6 +11,7 @@
 //! `w − skew` passes its end, that is, when our clock is past the boundary by the skew.
 //!
 //! For example, with windows of a minute and a tolerance of 1 s, a call granted at 12:00:59.5 counts in both 12:00 and 12:01.
+//! Its `DebitPosition` records the starts of these windows as `first` and `second`, so that a correction finds them again.
 //!
 //! The window boundaries are part of the state, so the time zone is looked up only when the window changes.
 
@@ -141,8 +142,7 @@ impl CalendarWindowCounter {
         if earliest >= advanced.start {
             return advanced;
         }
-        // With the larger clock skew, the vendor may still be in the previous window, so make that window current again. The skew
-        // is less than half a window, so the vendor cannot be further behind than that.
+        // The skew is less than half a window, so the vendor is at most one window behind.
         let (start, end) = window_at(new.window, earliest);
         // Recover that window's usage from the stored counter, unless the counter has already moved past it.
         let used = if self.start == start {
@@ -226,7 +226,7 @@ impl Counter for CalendarWindowCounter {
         let DebitPosition::Calendar { first, second, period } = position else { return };
         *self = self.advanced_to(params, now.wall);
         // Refund nothing if the limit's period has changed since the debit. The debit's window may have the same start time as
-        // the current window without being counted in it, so a refund would create capacity.
+        // the current window without being counted in it, so a refund would create capacity. Old debits have no `period`.
         if period.is_some_and(|period| period != params.period_code()) {
             return;
         }

@@ -9,6 +9,9 @@
 //! If several limits delay the calls in turn, the result also depends on the size of the bursts that one limit passes to another.
 //! To keep those in proportion, limits with many windows in the work are scaled by the same factor. The remaining error is
 //! several percent.
+//!
+//! A [`CallGroup`] is a number of identical calls in the work. The *dispatch tolerance* is the longest time from a grant until its
+//! call reaches the vendor.
 
 use super::{CHUNKS, HORIZON, call_group::CallGroup};
 use crate::{
@@ -269,8 +272,8 @@ fn windows_needed(scaled: &Resource, limit: &Limit, groups: &[CallGroup]) -> u12
     total_cost / u128::from(amount_per_window.unwrap_or(1))
 }
 
-/// The largest factor by which the simulation may multiply a limit's period and amount. It is 1 for calendar windows. The scaled
-/// period must not exceed [`HORIZON`], the longest time that is simulated.
+/// The largest factor by which the simulation may multiply a limit's period and amount. It is 1 for calendar days, weeks and
+/// months, which have only a nominal period. The scaled period must not exceed [`HORIZON`], the longest simulated time.
 fn max_factor(kind: &LimitKind) -> u64 {
     let period = match kind {
         LimitKind::LeakyBucket(bucket) => bucket.period,

@@ -2,6 +2,8 @@
 //!
 //! A response either has a result for each record, as in `[{"success": true}, {"success": false}]`, or totals, as in
 //! `{"created": 8, "failed": 2}`.
+//!
+//! An [`Envelope`] holds the fields of one JSON object, and ignores case and separators: `failedcount` finds `failed_count`.
 
 use memchr::memmem;
 use serde_json::Value;
@@ -15,6 +17,8 @@ use crate::json;
 
 /// The status with which a vendor reports a separate outcome for each record.
 const MULTI_STATUS: u16 = 207;
+
+const LAST_SUCCESS_STATUS: u16 = 299;
 
 /// The fields with a result for each record.
 const RESULT_FIELDS: [&str; 6] = ["results", "result", "data", "records", "items", "responses"];
@@ -40,7 +44,8 @@ const COUNT_MAX: u64 = 1_000_000;
 /// Counts the accepted and rejected records in a response. Returns `None` if it finds no rejection.
 pub(super) fn find(status: u16, body: &[u8]) -> Option<Records> {
     let is_multi_status = status == MULTI_STATUS;
-    if !is_multi_status && body.len() > envelope::WRITE_BYTES_MAX {
+    let is_too_large_to_search = body.len() > envelope::WRITE_BYTES_MAX;
+    if !is_multi_status && is_too_large_to_search {
         return None;
     }
     match count_in_body(status, body) {
@@ -48,6 +53,7 @@ pub(super) fn find(status: u16, body: &[u8]) -> Option<Records> {
         Some(records) if records.accepted > 0 => None,
         // A 207 implies failures, so it counts as a success only if each item states its success.
         _ if is_multi_status => {
+            // `hides_accepted` says that the vendor may have accepted records that the response does not list.
             let mut records = Records { hides_accepted: true, ..Records::default() };
             records.reject(1, || vec!["status 207".to_owned()]);
             Some(records)
@@ -59,7 +65,7 @@ pub(super) fn find(status: u16, body: &[u8]) -> Option<Records> {
 fn count_in_body(status: u16, body: &[u8]) -> Option<Records> {
     let is_multi_status = status == MULTI_STATUS;
     if body.trim_ascii_start().starts_with(b"<") {
-        return (status < 300).then(|| count_in_xml(body, is_multi_status));
+        return (status <= LAST_SUCCESS_STATUS).then(|| count_in_xml(body, is_multi_status));
     }
     if !is_multi_status && !envelope::may_report_failure(body) {
         return None;
@@ -71,7 +77,7 @@ fn count_in_body(status: u16, body: &[u8]) -> Option<Records> {
 fn count_in_json(status: u16, document: &Value) -> Option<Records> {
     let top_level = Envelope::new(document);
     let items = match result_list(document, &top_level) {
-        Some(items) if status < 300 => items.as_slice(),
+        Some(items) if status <= LAST_SUCCESS_STATUS => items.as_slice(),
         _ => &[],
     };
     let (by_items, all_report_success) = count_items(items, status == MULTI_STATUS);
@@ -95,7 +101,7 @@ fn count_totals(status: u16, top_level: &Envelope<'_>, accepted_items: u64) -> O
         .iter()
         .map(|name| count(top_level.get(name)))
         .fold(accepted_items, u64::saturating_add);
-    if status >= 300 && accepted == 0 {
+    if status > LAST_SUCCESS_STATUS && accepted == 0 {
         return None;
     }
     // A plain `errors` field lists records only if there is another sign of a batch.

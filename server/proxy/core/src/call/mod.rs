@@ -54,7 +54,7 @@ pub struct Call {
     pub upstream: Arc<Upstream>,
     /// The resource that the call counts on, with its credentials.
     pub instance: Arc<Instance>,
-    /// The request's method, target and token.
+    /// The request's method, target and Tollgate token.
     pub head: Head,
     /// The headers to send to the vendor. If the proxy has its own vendor credential, that is added later, for each attempt.
     pub headers: HeaderMap,
@@ -85,7 +85,7 @@ pub struct Call {
     pub probe: Option<Probe>,
     /// The OAuth access token of the last attempt.
     pub used_token: Option<UsedToken>,
-    /// The access token that the vendor has rejected for this call. A call is repeated for that reason only once.
+    /// The OAuth token that the vendor has rejected for this call. A call is repeated for that reason only once.
     pub rejected_token: Option<UsedToken>,
 }
 
@@ -219,7 +219,7 @@ impl Call {
         Some(labels::fingerprint(&self.head.target, &self.headers, rules))
     }
 
-    /// Fails if the caller's token was revoked while the call waited.
+    /// Fails if the caller's Tollgate token was revoked while the call waited.
     pub async fn check_token(&self) -> Result<(), Refusal> {
         let Some(bearer) = &self.head.bearer else { return Ok(()) };
         let context = &self.upstream.context;
@@ -230,7 +230,8 @@ impl Call {
 
     /// Whether the proxy knows which of the resource's keys (named vendor credentials) the call uses.
     pub fn knows_its_key(&self) -> bool {
-        let has_at_most_one_key = self.params.definition.0.keys.len() < 2;
+        let resource = &self.params.definition.0;
+        let has_at_most_one_key = resource.keys.len() <= 1;
         let proxy_adds_credential = !self.instance.credentials.is_empty();
         let caller_names_key = self.head.key.is_some();
         has_at_most_one_key || proxy_adds_credential || caller_names_key

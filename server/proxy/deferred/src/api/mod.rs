@@ -1,4 +1,7 @@
 //! The routes under `/_calls`: the results of deferred calls, and the operations of `tollgate calls`.
+//!
+//! To *hand over* is to defer many calls in one request. A `Command` is a route that changes many calls or queues, such as
+//! `POST /_calls/pause`, and an `Operation` is a change to single calls. A *dead letter* is a `Failed` or `Unknown` call.
 
 mod bulk;
 mod hand_over;
@@ -248,6 +251,7 @@ impl Api<'_> {
         if !self.viewer.may(Right::Change, &record.position.line.labels) {
             return Err(viewer::may_only_read());
         }
+        // A retry ignores this list.
         let cancellable = [State::Waiting, State::Blocked, State::Failed, State::Unknown];
         let changed = operation.apply(self.deferred, &self.viewer, vec![record.id], &cancellable).await?;
         // Read the call again, for its new state.

@@ -3,6 +3,8 @@
 //! A *budget* gives a group of consumers a share of a limit, and may be open only at scheduled hours. A *shadow* limit is counted
 //! but not enforced. `state.counter_params(..)` returns a limit's parameters, and a `scope_value` is the API key, consumer or
 //! subject that selects one of the limit's counters.
+//!
+//! The *gate* says whether the request's key may be used at all, regardless of its limits. A pause, for example, shuts it.
 
 use super::request::Demand;
 use crate::{
@@ -42,8 +44,10 @@ pub(crate) fn evaluate(
     let bottleneck = find_bottleneck(&exhausted);
     let is_blocked_by_budget =
         is_budget_closed || bottleneck.is_some_and(|bottleneck| bottleneck.budget.is_some());
-    let mut limit = bottleneck.map(|bottleneck| bottleneck.limit.clone());
-    let mut gate_opens_in = Some(Nanos::ZERO);
+    let (limit, gate_opens_in) = match &gate {
+        Gate::Open => (bottleneck.map(|bottleneck| bottleneck.limit.clone()), Some(Nanos::ZERO)),
+        Gate::Shut { opens_in, .. } => (None, *opens_in),
+    };
     let reason = match gate {
         Gate::Open if is_blocked_by_budget => {
             let own_budget = budget_context.and_then(|budgets| budgets.own);
@@ -54,11 +58,7 @@ pub(crate) fn evaluate(
             // No gate, budget or limit blocks the request.
             None => return Ok(()),
         },
-        Gate::Shut { reason, opens_in } => {
-            limit = None;
-            gate_opens_in = opens_in;
-            reason
-        }
+        Gate::Shut { reason, .. } => reason,
     };
 
     // Give no retry time if the block has no known end, or if the request is larger than a limit.
@@ -138,8 +138,8 @@ pub(crate) fn available(state: &ResourceState, demand: &Demand, now: Stamp) -> i
 /// How long from `at` until one limit has room, if nothing else changes.
 fn time_until_room(state: &ResourceState, demand: &Demand, at: Stamp) -> Nanos {
     let params = state.counter_params(demand.limit);
-    // Respect any wait that applies because the vendor has reported this limit as exhausted.
-    let blocked_for = state.limits[demand.limit].reported.wait(&demand.scope_value, at.cluster);
+    // A limit that the vendor has reported as exhausted is first blocked, and then grants at a reduced rate. Wait for both.
+    let vendor_wait = state.limits[demand.limit].reported.wait(&demand.scope_value, at.cluster);
     let earliest = match &state.limits[demand.limit].counters {
         Counters::Rate(counters) => match counters.get(&demand.scope_value) {
             // Include the use by programs outside Tollgate.
@@ -159,7 +159,7 @@ fn time_until_room(state: &ResourceState, demand: &Demand, at: Stamp) -> Nanos {
             _ => Some(at.cluster),
         },
     };
-    earliest.map_or(NEVER, |earliest| earliest.since(at.cluster)).max(blocked_for)
+    earliest.map_or(NEVER, |earliest| earliest.since(at.cluster)).max(vendor_wait)
 }
 
 /// The earliest time from `at` when a concurrency limit has a free slot. Its number of slots may be temporarily reduced.

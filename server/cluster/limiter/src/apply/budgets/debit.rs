@@ -4,6 +4,9 @@
 //! *ceiling* (maximum), and `reserve_used` counts the part that was taken from its *reserve* (guaranteed amount). In this file,
 //! `scope_value` is the API key, consumer or subject that selects the counter. *Parts* are the fixed-point unit in which counters
 //! calculate.
+//!
+//! A permit remembers both debits in a `ShareDebit`: `used` from the ceiling, and `covered` from the reserve. Debits and their
+//! corrections go through [`LimitCounter::change`], which finds or creates a counter and aligns its window with the limit's.
 
 use super::BudgetContext;
 use crate::{
@@ -56,7 +59,8 @@ impl BudgetContext<'_> {
         // If the table is full, further consumers are counted together under the empty name.
         let mut counter_id = (demand.scope_value.clone(), self.consumer.clone());
         let is_idle = |counter: &RateCounter| counter.fresh_in(whole.params, now).is_zero();
-        if !by_consumer.make_room_for(&counter_id, MAX_CONSUMERS, is_idle) {
+        let has_room = by_consumer.make_room_for(&counter_id, MAX_CONSUMERS, is_idle);
+        if !has_room {
             counter_id = (demand.scope_value.clone(), Label::default());
         }
         let debit = whole.change(by_consumer, &counter_id, whole.params, now, |counter, params| {

@@ -2,6 +2,9 @@
 //!
 //! A *budget* gives a group of consumers a *reserve* (a guaranteed share of a limit) and a *ceiling* (a maximum share). A limit
 //! may have one counter per API key, consumer or subject. The *scope value* selects that counter.
+//!
+//! If a limit's window opens with its first request, the counters of budgets and consumers must use that same window. So they are
+//! read through `aligned_with_limit`.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -42,7 +45,7 @@ impl Limiter {
             }
         }
         let mut uses: Vec<_> = table.by_consumer.into_iter().collect();
-        uses.sort_by_key(|(_, used)| Reverse(greatest_share(state, used)));
+        uses.sort_by_key(|(_, used)| Reverse(largest_fraction_used(state, used)));
         uses.truncate(MAX_CONSUMERS);
         uses.into_iter().map(|(consumer, used)| figures_of(state, consumer, &used)).collect()
     }
@@ -87,7 +90,7 @@ fn add_rate_uses<'a>(
 }
 
 /// The largest fraction of any one limit that a consumer uses, in millionths. `used` holds its use of each limit.
-fn greatest_share(state: &ResourceState, used: &[u64]) -> Option<u128> {
+fn largest_fraction_used(state: &ResourceState, used: &[u64]) -> Option<u128> {
     let limits = state.effective.limits.iter().zip(used);
     limits.map(|(limit, used)| u128::from(*used) * 1_000_000 / u128::from(limit.kind.amount().max(1))).max()
 }
@@ -173,6 +176,7 @@ fn use_of(
 
     let (reserve_left, used) = match (&share.used, share.ceiling.concurrency()) {
         (Counters::Slots(_), Some(concurrency)) => {
+            // A budget uses the slots that still count against the limit, and takes them from its reserve first.
             let used = share.slots(scope_value).map_or(0, |slots| slots.counting(concurrency, now.cluster));
             (reserve.saturating_sub(used), used)
         }

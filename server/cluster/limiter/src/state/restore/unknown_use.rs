@@ -41,7 +41,7 @@ impl ResourceState {
 
     /// How long calls that were granted until now can count against any enforced limit.
     pub(crate) fn use_counts_for(&self, now: WallTime) -> Nanos {
-        self.enforced().map(|limit_index| self.counts_for(limit_index, now)).max().unwrap_or(Nanos::ZERO)
+        self.enforced().map(|limit_index| self.call_counts_for(limit_index, now)).max().unwrap_or(Nanos::ZERO)
     }
 
     /// After a restore, debits each limit with the most that the old cluster could have granted during the last `gap`. For limits
@@ -53,14 +53,14 @@ impl ResourceState {
         for limit_index in self.enforced() {
             match self.with_debit(limit_index, gap, now) {
                 Some(counters) => debited.push((limit_index, counters)),
-                None => pause = pause.max(self.counts_for(limit_index, now.wall)),
+                None => pause = pause.max(self.call_counts_for(limit_index, now.wall)),
             }
         }
 
         // A limit needs no debit if the unknown calls stop counting against it during the pause.
         let mut limits_debited = 0;
         for (limit_index, counters) in debited {
-            if self.counts_for(limit_index, now.wall) > pause {
+            if self.call_counts_for(limit_index, now.wall) > pause {
                 self.limits[limit_index].counters = Counters::Rate(counters);
                 limits_debited += 1;
             }
@@ -77,7 +77,7 @@ impl ResourceState {
     ///
     /// The limit in force can be lower than the one that the operator wrote (`written_definition`), if the vendor has reported a
     /// lower one. Its bucket may then refill more slowly, so this returns the longer of the two times.
-    fn counts_for(&self, limit_index: usize, now: WallTime) -> Nanos {
+    fn call_counts_for(&self, limit_index: usize, now: WallTime) -> Nanos {
         let defined = self.written_definition();
         let as_defined = counts_for(counter_params_of(defined, &defined.limits[limit_index]), now);
         counts_for(self.counter_params(limit_index), now).max(as_defined)
@@ -132,8 +132,8 @@ fn worst_case_use(resource: &Resource, limit: &Limit, span: Nanos) -> Option<u64
 /// as LLM tokens, has no bound: a call is granted on an estimate, and its release can correct that estimate to any amount.
 fn most_use_allowed_by(resource: &Resource, short: &Limit, long: &Limit, span: Nanos) -> Option<u64> {
     let both_count_cost = short.dimension.is_none() && long.dimension.is_none();
-    let is_bound = !short.shadow && both_count_cost && covers_operations(short, long);
-    if !is_bound {
+    let short_caps_long = !short.shadow && both_count_cost && covers_operations(short, long);
+    if !short_caps_long {
         return None;
     }
     // How many counters of `short` let calls through to one counter of `long`.

@@ -3,8 +3,8 @@
 //! For example, the owner defines 100 calls a minute, but a response header says 60. The resource then has two sets of limits:
 //!
 //! * The *effective* limits (60) are always in `self.effective`, from which the limiter grants permits.
-//! * The *owner's* limits (100) are saved in `self.written_if_tightened` while they differ. `written_definition()` always returns
-//!   them.
+//! * The *written* limits (100) are the owner's. They are saved in `self.written_if_tightened` while the two sets differ, and
+//!   `written_definition()` always returns them.
 
 use crate::{
     model::{ClusterTime, Label, LimitKind, PermitId, Resource, Scope, Stamp, TightenedLimit},
@@ -31,13 +31,13 @@ impl ResourceState {
         }
     }
 
-    /// Restores the owner's limits, and discards the vendor's reports. Later responses to permits up to `last_granted` cannot
-    /// tighten the limits again.
+    /// Restores the owner's limits, and discards the vendor's reports. Later responses to permits up to `last_granted`, the
+    /// newest permit so far, cannot tighten the limits again.
     pub(crate) fn restore_written_limits(&mut self, last_granted: PermitId, now: Stamp) {
         self.ignore_reports_until = last_granted.0;
-        if let Some(defined) = self.written_if_tightened.take() {
-            let predecessors = defined.positions_by_name(&defined);
-            self.install_definition(Resource::clone(&defined), &predecessors, now);
+        if let Some(written) = self.written_if_tightened.take() {
+            let predecessors = written.positions_by_name(&written);
+            self.install_definition(Resource::clone(&written), &predecessors, now);
         }
         for limit in &mut self.limits {
             if let Some(by_others) = limit.by_others.get_mut() {
@@ -70,21 +70,14 @@ impl ResourceState {
     pub(in crate::state) fn tightened(&self, now: ClusterTime) -> Vec<TightenedLimit> {
         let mut tightened = Vec::new();
         let effective_limits = self.effective.limits.iter().zip(&self.limits);
-        for (owners_limit, (effective, state)) in
-            self.written_definition().limits.iter().zip(effective_limits)
-        {
-            let defined = owners_limit.kind.amount_per_period();
+        for (written, (effective, state)) in self.written_definition().limits.iter().zip(effective_limits) {
+            let defined = written.kind.amount_per_period();
             let reported = state.reported.amount(now);
-            let is_tightened = owners_limit.kind != effective.kind;
+            let is_tightened = written.kind != effective.kind;
             let vendor_disagrees = reported.is_some_and(|reported| reported.amount != defined);
             if is_tightened || vendor_disagrees {
                 let amount = effective.kind.amount_per_period();
-                tightened.push(TightenedLimit {
-                    limit: owners_limit.name.clone(),
-                    defined,
-                    amount,
-                    reported,
-                });
+                tightened.push(TightenedLimit { limit: written.name.clone(), defined, amount, reported });
             }
         }
         tightened

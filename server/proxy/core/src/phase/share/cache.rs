@@ -5,6 +5,8 @@
 //!
 //! Each invalidation raises the cache's *version* in the cluster. A response is stored with the version from before its call, and
 //! is valid until its key is invalidated at a later version. The *epoch* tells this cluster from earlier ones.
+//!
+//! The cluster *blocks* a key while a write to it is in flight. The proxy then neither serves nor stores a response for it.
 
 use std::time::Duration;
 
@@ -67,7 +69,7 @@ pub async fn invalidate(call: &Call) -> Result<(), Refusal> {
 /// Asks the cluster whether the call may use the cache, and which versions of its cached response are valid. Stores the answer in
 /// `call.sharing`, where an `entry` of `None` disables caching for this call.
 ///
-/// Returns the cache key's generation, a value that changes each time that key is invalidated.
+/// Returns the cache key's *generation*: its oldest valid version as text, which changes each time that key is invalidated.
 pub async fn prepare_entry(call: &mut Call) -> Result<String, Refusal> {
     let hash = key::response_hash(call);
     let request =
@@ -170,8 +172,9 @@ pub async fn serve_from_cluster(call: &mut Call, result: SharedResult) -> Option
 /// Caches the vendor's response on disk if it is a complete success, or a "not found" on a route with `cache_misses`. Also sets
 /// `exchange.shared_result` to the result that the permit's release will store in the cluster for other proxies.
 pub async fn store(call: &Call, exchange: &mut Exchange) {
-    // A failed attempt has no permit any more.
-    if exchange.ticket.is_none() {
+    // A failed attempt has already released its permit.
+    let holds_permit = exchange.ticket.is_some();
+    if !holds_permit {
         return;
     }
     // Unless the response can be shared, an empty result tells other proxies to call the vendor themselves.
@@ -202,7 +205,8 @@ fn fits_entry(call: &Call, response: &Response<Buffered>) -> bool {
     // The vendor may return a record with a different id than the caller asked for, as it does for merged contacts. A later write
     // to the returned id would not invalidate this cache entry.
     let is_other_record = call.params.records.as_ref().is_some_and(|records| {
-        records.iter().all(|id| id.parse::<u64>().is_ok()) && other_id(records, response).is_some()
+        let asks_by_numeric_id = records.iter().all(|id| id.parse::<u64>().is_ok());
+        asks_by_numeric_id && other_id(records, response).is_some()
     });
     is_key_unchanged && !is_other_record
 }

@@ -9,6 +9,9 @@
 //! 3. **Rise** to the full rate. A refusal ends the rise, and the next level lasts longer.
 //!
 //! `cycle.rs` has the times of these steps, and `estimate.rs` has their rate.
+//!
+//! A `Condition` is the health record of a key, a resource or a group of calls. `Rates` has the *full rate* that the limits allow
+//! (`by_limits`), and the `window` over which the accepted rate is measured.
 
 mod cycle;
 mod estimate;
@@ -30,7 +33,8 @@ use crate::{
 /// The first pause, unless the vendor has refused only a few of the calls.
 const PAUSE: Nanos = Nanos::from_secs(1);
 
-/// The first estimate after thin refusals is at most this percentage of the full rate. The mean can be higher after a burst.
+/// The first estimate after *thin* (occasional) refusals is at most this percentage of the full rate. The mean can be higher
+/// after a burst.
 const THIN_PERCENT_MAX: u32 = 85;
 
 /// A call that the vendor refused because of a limit.
@@ -69,6 +73,8 @@ impl Refusal {
 
 impl Condition {
     /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces it.
+    ///
+    /// `last_granted` is the newest permit. A pause saves it in `lowered_after`, to recognize the calls that were in flight.
     pub fn back_off(
         &mut self,
         rates: Rates,
@@ -125,11 +131,12 @@ impl Condition {
         refusal: Refusal,
         now: ClusterTime,
     ) -> Option<Estimate> {
-        // One call that is refused again and again must not slow down all others.
+        // One call that is refused again and again must not slow down all others. Fewer than `THIN` refusals can be chance.
         if refusal.is_retry && self.load.refusals(rates.window, now) < THIN {
             return None;
         }
         self.load.record_refusal(refusal.cost, refusal.granted_at, rates.window, now);
+        // A *cluster* is a run of more refusals than noise explains.
         let since = self.load.cluster_since(now)?;
         // Refusals that are spread over more than a window are *thin* (occasional). Otherwise they are *dense*.
         Some(match self.load.mean_rate(since, now).filter(|_| now.since(since) > rates.window) {
