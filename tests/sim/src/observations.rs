@@ -1,4 +1,7 @@
 //! Records a node's progress in the history after each step of its event loop.
+//!
+//! It also checks membership changes, and triggers the events that wait for an election. `coverage` counts the rare situations
+//! that a run has reached.
 
 use std::sync::Arc;
 
@@ -40,6 +43,7 @@ impl Simulation {
             self.record_instances(id);
         }
 
+        // Nodes that begin without ids manage the membership themselves, and may replace only nodes that lost their disks.
         if self.scenario.begins_without_ids
             && let Some(members) = &progress.changed_members
         {
@@ -63,6 +67,7 @@ impl Simulation {
         if let Some(term) = progress.term_as_leader {
             let is_newly_elected = self.history.record_leader(id, term);
             if is_newly_elected {
+                // If a fault has isolated the former leader to force this election, it now isolates the winner.
                 self.interrupt_election(id);
             }
         }
@@ -71,6 +76,7 @@ impl Simulation {
     fn record_applied_entry(&mut self, id: NodeId, entry: Arc<Entry>) {
         self.trace.add_to_digest(&[self.now.0, APPLIED_TAG, id, entry.index, entry.digest]);
         self.trace.log(self.now, || format!("node {id} applies {}", describe_entry(&entry)));
+        // `Kept` means that a returned permit was not refunded, because a retry of its request has received it.
         if entry.answers.iter().any(|answer| matches!(answer, Ok(CommandOutcome::Kept))) {
             self.coverage.hit("grant kept for its retry");
         }
@@ -79,8 +85,9 @@ impl Simulation {
 
     /// Fails the run if a member without a machine is a voter. Such a member never catches up, so it must remain a learner.
     fn check_voters_have_machines(&mut self, id: NodeId, voters: &[NodeId]) {
+        let last_founder_id = self.scenario.voters;
         let phantom =
-            voters.iter().find(|voter| **voter > self.scenario.voters && !self.nodes.contains_key(voter));
+            voters.iter().find(|voter| **voter > last_founder_id && !self.nodes.contains_key(voter));
         if let Some(phantom) = phantom {
             self.fail(
                 "membership",
@@ -100,8 +107,10 @@ impl Simulation {
         self.coverage.hit("election won");
         self.hit_if_template_is_changing(id, "election won during a change of a template");
         self.trace.log(self.now, || format!("node {id} leads in term {term}"));
+        // If a change of leader is being timed, record how long the cluster had no leader.
         self.complete_handover(term);
-        if !self.newcomers.is_founded {
+        let is_first_leader = !self.newcomers.is_founded;
+        if is_first_leader {
             self.start_workload();
         }
     }

@@ -66,8 +66,8 @@ struct RecordQueue<R, T, E, C> {
     records: BTreeMap<u64, QueuedRecord<R, T, E, C>>,
     /// Batches that have not taken their records yet, by number.
     unsent_batches: BTreeSet<u64>,
-    /// The next sequence number for a record or a batch.
-    next_number: u64,
+    /// The last sequence number that was given to a record or a batch.
+    last_number: u64,
     /// Tells the newest batch to stop waiting for more records. `None` once that batch has been told.
     send_now: Option<Arc<Notify>>,
     closed: bool,
@@ -117,7 +117,7 @@ where
         let queue = RecordQueue {
             records: BTreeMap::new(),
             unsent_batches: BTreeSet::new(),
-            next_number: 0,
+            last_number: 0,
             send_now: None,
             closed: false,
         };
@@ -130,6 +130,7 @@ where
         Batches { limiter, request, bounds, send, queue, queue_shrank, concurrency, unfinished }
     }
 
+    /// Sets how long later batches keep requesting a permit before they fail.
     pub(super) fn set_patience(&self, patience: Duration) {
         let mut limiter = self.limiter.lock();
         *limiter = limiter.clone().patience(patience);
@@ -194,20 +195,20 @@ where
         closing: impl Future<Output = ()>,
     ) {
         let ready = async {
-            let admission = self.concurrency.acquire().await;
+            let concurrency_guard = self.concurrency.acquire().await;
 
             // Wait until the batch is full, the batcher is closed, or the time for collecting records (`linger`) is over.
             let _ = timeout_at(linger_until, send_now.notified()).await;
-            admission
+            concurrency_guard
         };
         // The batch counts against the limit of concurrent batches until this function returns.
-        let _admission = tokio::select! {
+        let _concurrency_guard = tokio::select! {
             biased;
             () = closing => {
                 send_results(Err(CallError::NoPermit { error: Error::closed(), tries: 0 }), self.take_records(batch).replies);
                 return;
             }
-            admission = ready => admission,
+            concurrency_guard = ready => concurrency_guard,
         };
 
         self.send_under_permit(batch).await;
@@ -347,8 +348,8 @@ impl<R, T, E, C> RecordQueue<R, T, E, C> {
     }
 
     fn take_number(&mut self) -> u64 {
-        self.next_number += 1;
-        self.next_number
+        self.last_number += 1;
+        self.last_number
     }
 
     fn flush_newest_batch(&mut self) {

@@ -5,6 +5,8 @@
 //!
 //! If the program drops the body early, `drain` reads the rest in the background. If the body fails or is too long to drain,
 //! `SlotGuard::abandon` treats the call as unanswered.
+//!
+//! If the program keeps the body but stops reading it, a `ReadTracker` notices that, and the permit's lease is no longer renewed.
 
 use std::{
     future::poll_fn,
@@ -248,7 +250,10 @@ impl<B: Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Unpin> Bod
 
             // Fail the read if the lease is lost, unless it expired because the program had paused its reading. The vendor has
             // probably finished by then, so that program may read on.
-            let is_lease_lost = slots.take_if(|held| held.poll_lease_lost(context).is_ready()).is_some();
+            let is_lease_lost = slots.as_mut().is_some_and(|held| held.poll_lease_lost(context).is_ready());
+            if is_lease_lost {
+                *slots = None;
+            }
             if is_lease_lost && !had_paused_reading {
                 return Poll::Ready(Some(Err(Unusable::LeaseLost.into())));
             }

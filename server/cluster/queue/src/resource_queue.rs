@@ -2,6 +2,9 @@
 //! of each flow waits in a line, the line of the limit that blocks it. For example, 1,000 searches of one consumer take one place
 //! in the line of the search limit.
 //!
+//! Other lines hold the flows that wait for a pause to end (`Gate`), an identical call's result (`Call`), an earlier attempt
+//! (`Retry`) or a failing vendor (`Throttled`). A request that has waited for `ageing` is *aged*, and may overtake higher priorities.
+//!
 //! `turns.rs` takes a request with `take_candidate`, and checks it against the limiter. If the request is granted, it calls
 //! `charge_grant` and removes the request. Otherwise `blocking.rs` moves the flow to the line in which it must wait.
 
@@ -140,6 +143,7 @@ impl ResourceQueue {
         if let Some(&id) = self.by_key.get(&key)
             && let Some(flow) = self.flows.get_mut(&id)
         {
+            // Share equal strings among the flow's requests, to save memory.
             flow.strings.intern(acquire);
             let old_head = flow.head();
             flow.members.insert(arrival);
@@ -197,6 +201,7 @@ impl ResourceQueue {
 
     /// Records that the candidate request gets a permit, which counts against its consumer's fair share at every limit that it
     /// uses (`passages`). The request must still be removed from the queue afterwards.
+    /// `weight` is the relative size of the consumer's share.
     pub fn charge_grant(&mut self, candidate: &Candidate, passages: &[Passage], weight: u32) {
         for Passage { line, amount, .. } in passages {
             self.lines.charge_grant(line, candidate.as_contender_in(line, passages), *amount, weight);
@@ -265,6 +270,7 @@ impl ResourceQueue {
         }
 
         let key = flow.key.clone();
+        // A new first request starts afresh: it has not yet lost a turn in one line because a second limit was full.
         flow.in_line_since = self.lines.now().monotonic;
         flow.lost_turn = false;
         self.lines.cancel_recheck(id, &key, old_head);
@@ -284,6 +290,7 @@ impl ResourceQueue {
                 }
             }
         }
+        // The old first request may have reserved places in several lines.
         self.lines.cancel_reservation(old_head);
         if head.is_none() {
             self.flows.remove(&id);

@@ -1,6 +1,7 @@
 //! Implements the proxy's `GrantTable` on top of the store, so that several proxies can share OAuth grants.
 //!
-//! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields.
+//! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields. Its *record* holds these tokens
+//! in serialized form.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -50,8 +51,8 @@ impl GrantTable for StoredGrants {
         matches!(self.0.problem(), Some(Error::Unavailable(_) | Error::Misconfigured(_)))
     }
 
-    /// Returns why the refresh is suspended, or `None` if it may run. A store that may be a restored copy suspends refreshes.
-    /// `RefreshHold::Idle` still allows the refreshes that a request needs.
+    /// Returns why the refresh is suspended, or `None` if it may run. A store that may be a restored copy suspends refreshes,
+    /// because its refresh tokens may have been used already. `RefreshHold::Idle` suspends only those of unused tokens.
     fn suspension_reason(&self, trigger: Trigger) -> Option<&'static str> {
         match self.0.refresh_hold() {
             RefreshHold::Idle if trigger == Trigger::Request => None,
@@ -59,8 +60,8 @@ impl GrantTable for StoredGrants {
         }
     }
 
-    fn records(&self, only: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {
-        Box::pin(async { self.0.grants(only).await.map_err(public_message) })
+    fn records(&self, only_grant: Option<String>) -> BoxFuture<'_, Result<Vec<Bytes>, String>> {
+        Box::pin(async { self.0.grants(only_grant).await.map_err(public_message) })
     }
 
     fn try_lock(&self, grant: String) -> BoxFuture<'_, Result<RowLock, String>> {

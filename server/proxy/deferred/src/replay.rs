@@ -2,6 +2,9 @@
 //!
 //! To *replay* a call is to rebuild its request, and send it through the same code as a *direct* call, which is not deferred. A
 //! *line* is a queue of deferred calls that wait for the same limits.
+//!
+//! An attempt has three results: the call's `NextState`, the `Outcome` that is stored for the caller, and the `Progress` that
+//! is reported to the line. A failed write may *step aside*: it lets the next write go first, which would otherwise wait for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -59,7 +62,7 @@ pub struct Replayer {
     pub history: Arc<Mutex<LineHistory>>,
     /// Whether other calls of the line were ready beside this one.
     pub are_others_ready: bool,
-    /// The line has a problem, and this call is to test it.
+    /// The line has a problem, such as a rejected credential, and this call is to test it.
     pub is_probe: bool,
     /// How long the store has known of that problem.
     pub problem_age: Duration,
@@ -81,6 +84,7 @@ impl Replayer {
         }
     }
 
+    /// Creates the hooks that record a request in the store. An `Attempt` is the handle that changes one stored call.
     pub fn journal(&self, attempt: Attempt, rest_of_batch: Vec<Attempt>) -> Journal {
         Journal {
             attempt,
@@ -149,7 +153,7 @@ impl Replayer {
                 return Err(refusal.clone());
             }
         };
-        // Count the request in the line's statistics only if the call was committed as `sending`.
+        // Count the request in the line's statistics only if the attempt has *begun*: the call may be stored as `sending`.
         journal.attempt.counts_request = journal.attempt.is_begun();
         Ok(SentRequest { call, log_entry, arrived, failure, judgement, answer })
     }

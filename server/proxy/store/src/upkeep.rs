@@ -1,8 +1,16 @@
 //! Keeps track of the running proxies, recovers the calls of those that have died, and erases expired calls.
 //!
 //! A proxy counts as alive while it has a row in `tollgate_proxies`. A *line* is a queue of stored calls that wait for the same
-//! limits. At most one proxy owns a line. In the SQL, `state = 1` means sending, and `callback = 3` means that the callback has
-//! failed.
+//! limits. At most one proxy owns a line.
+//!
+//! | in the SQL | meaning |
+//! |---|---|
+//! | `state = 1` | the call is being sent |
+//! | `expires_at > 0` | the call has finished |
+//! | `callback_at = 0` | no callback is pending |
+//! | `callback = 3` | the callback has failed |
+//! | `owner = 0` | no proxy owns the line |
+//! | `kept > 0` | the import still has idempotency keys of erased calls |
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -115,6 +123,7 @@ fn heartbeat(change: &mut Change<'_>) -> Result<()> {
         values![now - DEAD_AFTER / 2],
     )?;
     register(change)?;
+    // Record this connection, so that `join` in another proxy can check whether it has ended.
     change.database.announce(shared.proxy)?;
 
     // Forget the dead proxies, so that `recover` takes over their work.
@@ -124,15 +133,16 @@ fn heartbeat(change: &mut Change<'_>) -> Result<()> {
     if !change.has_resumed_refreshes {
         refresh_hold::load(change.database, shared)?;
     }
+    // Continue the change to a new encryption key, if one is under way.
     keyring::advance_rotation(change)?;
     recover(change)
 }
 
-/// Inserts or refreshes this proxy's row.
+/// Inserts or refreshes this proxy's row. `tenants_seen` is the version of the last tenant change that the proxy has applied.
 fn register(change: &mut Change<'_>) -> Result<()> {
     let shared = change.shared;
-    // If the store was rotated to a key that this proxy lacks, the `CASE` yields NULL, which violates a NOT NULL constraint and
-    // fails the transaction on purpose.
+    // If the store was rotated to an encryption key that this proxy lacks, the `CASE` yields NULL, which violates a NOT NULL
+    // constraint and fails the transaction on purpose.
     let new_key_hash = fingerprint(&shared.settings.key);
     let old_key_hash = shared.settings.old_key.as_ref().map_or(0, fingerprint);
     change.database.execute(

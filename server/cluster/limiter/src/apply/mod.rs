@@ -391,10 +391,11 @@ impl Limiter {
     }
 
     fn apply_command(&mut self, command: &Command) -> CommandResult {
-        // Create or update the resources that the command names, if they come from a template. Below,
-        // `without_unsupported_fields` removes the endpoint from a request if the log version predates that field.
+        // Create or update the resources that the command names, if they come from a template.
         self.prepare_instances(command)?;
         match command {
+            // `Acquire` tries the request's own resource and then its fallbacks, while `AcquireFrom` tries only one of them.
+            // `without_unsupported_fields` removes the request's endpoint if the log version predates that field.
             Command::Acquire(acquire) => {
                 self.acquire(&self.without_unsupported_fields(acquire), acquire.choices())
             }

@@ -40,10 +40,10 @@ impl LeakyBucketCounter {
         self.next.saturating_sub(scaled_time(params, now))
     }
 
-    /// Delays the next grant by the time that `amount` takes to drain. Returns the debit's sequence number.
-    fn spend(&mut self, params: &LeakyBucket, amount: u64, now: ClusterTime) -> u64 {
+    /// Delays the next grant by the time that `cost` takes to drain. Returns the debit's sequence number.
+    fn spend(&mut self, params: &LeakyBucket, cost: u64, now: ClusterTime) -> u64 {
         let number = self.debits;
-        self.next = self.next.max(scaled_time(params, now)).saturating_add(scaled(amount, params.period));
+        self.next = self.next.max(scaled_time(params, now)).saturating_add(scaled(cost, params.period));
         self.debits += 1;
         number
     }
@@ -61,8 +61,8 @@ impl Counter for LeakyBucketCounter {
         from.after(self.fresh_in(params, from))
     }
 
-    fn debit(&mut self, params: &LeakyBucket, amount: u64, now: Stamp) -> DebitPosition {
-        let number = self.spend(params, amount, now.cluster);
+    fn debit(&mut self, params: &LeakyBucket, cost: u64, now: Stamp) -> DebitPosition {
+        let number = self.spend(params, cost, now.cluster);
         DebitPosition::Numbered { at: now.cluster, number }
     }
 

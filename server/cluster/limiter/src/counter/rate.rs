@@ -85,7 +85,8 @@ impl RateCounter {
     /// The earliest moment, not before `from`, at which `amount` fits if nothing else changes. Returns `from` if the amount fits
     /// now, and `None` if it can never fit. Waits are capped at 584 years.
     pub fn earliest(&self, params: CounterParams, amount: u64, from: Stamp) -> Option<Stamp> {
-        if most(params.kind).is_some_and(|most| amount > most) {
+        let largest_grant = most(params.kind);
+        if largest_grant.is_some_and(|largest| amount > largest) {
             return None;
         }
         Some(dispatch!(self, params, |counter, kind_params| counter.earliest(kind_params, amount, from)))
@@ -99,7 +100,7 @@ impl RateCounter {
     }
 
     /// Debits `amount` of past use that was taken over from another limit. For a window that opens with the first request, the
-    /// start of the vendor's window is then unknown, so our window stays open until one period after its newest grant.
+    /// start of the vendor's window is then unknown, so our window is *floating*: it stays open until one period after its newest grant.
     pub(crate) fn debit_carried(&mut self, params: CounterParams, amount: u64, now: Stamp) {
         match (&mut *self, KindParams::of(params)) {
             (RateCounter::FirstRequestWindow(counter), KindParams::FirstRequestWindow(kind_params)) => {
@@ -175,6 +176,7 @@ impl RateCounter {
         if let RateCounter::FirstRequestWindow(counter) = self {
             counter.remove_unsent(debit.position);
         }
+        // Forget where the debit was counted, so that it cannot be refunded again.
         debit.position = DebitPosition::Settled;
     }
 

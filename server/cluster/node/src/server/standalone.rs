@@ -1,6 +1,9 @@
 //! Prevents a node that has [only run alone](Standalone) from granting permits while its peers form another cluster.
 //!
 //! Both clusters would grant the full limits, and together exceed what the vendor allows.
+//!
+//! `open_data_dir` decides whether the node must check its peers. If so, `wait_while_conflicting` checks them before the node
+//! serves, and `spawn_conflict_search` keeps checking while it serves.
 
 use std::{sync::Arc, time::Duration};
 
@@ -72,7 +75,8 @@ pub(super) fn open_data_dir(config: &Config) -> Result<(DataDir, ConflictCheck),
     if standalone.is_none() {
         return Ok((data_dir, ConflictCheck::NotNeeded));
     }
-    let conflicts = ConflictingClusters::new(data_dir.identity().incarnation);
+    let own_directory_id = data_dir.identity().incarnation;
+    let conflicts = ConflictingClusters::new(own_directory_id);
     Ok((data_dir, ConflictCheck::Needed(conflicts)))
 }
 

@@ -18,8 +18,10 @@ pub(super) struct TurnRound<'a, C> {
     /// The time as of which requests are granted. Equal to `now`, except in `catch_up`, which backdates grants to when they
     /// became due.
     pub grant_time: QueueTime,
+    /// How many more requests the round may propose to the Raft log, which then grants them.
     proposals_left: usize,
     checks_left: usize,
+    /// The outcome for each request that has left the queue: a proposal, or a response without a permit.
     pub turns: Vec<Turn<C>>,
 }
 
@@ -46,6 +48,8 @@ impl<'a, C> TurnRound<'a, C> {
     }
 
     /// Chooses the next step for a request that `limiter` has denied as of `grant_time`. Counts the check unless the wait ends.
+    ///
+    /// `limiter` is either `self.limiter` or the copy on which the queue tries out its grants.
     pub fn handle_denial(
         &mut self,
         queued: &QueuedWaiter<C>,
@@ -92,6 +96,7 @@ impl<'a, C> TurnRound<'a, C> {
     }
 
     /// Adds a request that has left the queue to the outcomes, to be granted as of `grant_time`.
+    /// `alternative` selects the resource: 0 is the request's own, and 1 its first fallback.
     pub fn push_proposal(&mut self, queued: QueuedWaiter<C>, alternative: u32) {
         let at = self.grant_time;
         let waited = queued.arrived_at.waited(at);

@@ -1,6 +1,8 @@
 //! Opens and writes a node's durable log. This module decides which data can be trusted at startup, and in which order data
 //! becomes durable.
 //!
+//! After the first write, a durable *marker* records that the log has begun. It distinguishes a lost log from a new one.
+//!
 //! The same code runs on a real disk, and on a simulated disk that injects realistic faults.
 //!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
@@ -16,8 +18,7 @@ use super::{LogFiles, LogStore, Recovered, WriteBatch};
 pub struct Journal<F: LogFiles> {
     files: F,
     store: F::Store,
-    /// Whether the marker exists which shows that the log has been written to.
-    has_begun: bool,
+    is_marked_as_written: bool,
 }
 
 impl<F: LogFiles> Journal<F> {
@@ -30,13 +31,13 @@ impl<F: LogFiles> Journal<F> {
         if !seeded_bug!("page-cache-is-trusted") {
             files.sync_and_drop_cache()?;
         }
-        let has_begun = files.has_begun();
+        let is_marked_as_written = files.has_begun();
         let (store, recovered) = files.open()?;
         let is_fresh = recovered.is_fresh();
-        if is_fresh && has_begun {
+        if is_fresh && is_marked_as_written {
             return Err(Fatal::LostLog { path: files.path() });
         }
-        let mut journal = Journal { files, store, has_begun };
+        let mut journal = Journal { files, store, is_marked_as_written };
         match founding {
             Some(founding) if is_fresh => {
                 journal.write(std::slice::from_ref(&founding))?;
@@ -55,9 +56,9 @@ impl<F: LogFiles> Journal<F> {
     /// Records that the journal is not empty. This runs after the first write, but before that write is acknowledged. If it ran
     /// before the write, a crash between the two would look like a lost log.
     fn mark_as_written(&mut self) -> Result<(), Fatal> {
-        if !self.has_begun {
+        if !self.is_marked_as_written {
             self.files.begin()?;
-            self.has_begun = true;
+            self.is_marked_as_written = true;
         }
         Ok(())
     }

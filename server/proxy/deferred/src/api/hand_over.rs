@@ -21,7 +21,7 @@ use tollgate_vendors::route::FieldsRule;
 
 use super::{Api, LISTED_MAX, json, look_up::kind_of};
 use crate::{
-    new_call::{full, new_call, not_stored},
+    new_call::{full as store_is_full, new_call, not_stored},
     request::Deferral,
     usage,
 };
@@ -36,6 +36,7 @@ const HEADER_BYTES_MAX: usize = 16 << 10;
 struct PreparedCall {
     call: NewCall,
     definition: Arc<Definition>,
+    /// The call's effect at the vendor, such as reading or creating a record.
     kind: CallKind,
     /// The preset's rule that says where a record's fields are in the request body.
     fields: Option<FieldsRule>,
@@ -69,9 +70,11 @@ impl Api<'_> {
 
     /// Admits one entry of the request's list, and converts it to the form in which it is stored.
     async fn prepare(&self, listed: Listed, shared_headers: &Headers) -> Result<PreparedCall, Refusal> {
+        // A call that replaces an earlier call takes over its idempotency key, and so does not count as a duplicate.
         let replaced_id = listed.replaces.as_deref().map(str::parse).transpose();
         let takes_key_from =
             replaced_id.map_err(|problem| Refusal::invalid(format!("replaces: {problem}")))?;
+        // A call that overwrites data is not retried once a later write exists, because that would bring back old data.
         let overwrites = listed.overwrites;
 
         // Admit the call as if it had arrived alone at the proxy's main port.
@@ -139,7 +142,7 @@ impl Api<'_> {
                         }
                     }
                     Acceptance::Duplicate(earlier) => json::duplicate(earlier),
-                    Acceptance::Full(bound) => return Err(full(bound)),
+                    Acceptance::Full(bound) => return Err(store_is_full(bound)),
                 });
             }
         }

@@ -1,11 +1,17 @@
+//! Tests the checker of guarantee S13 on handwritten histories. A *restriction* is a pause, a lower rate or fewer slots. It must
+//! follow from the vendor's refusals, and grants must obey it. A *probe* is a call that tests whether a pause can end.
+
 use tollgate_limiter::*;
 
 use self::Outcome::{RefusedCall, Served};
 use super::{super::history_builder::*, check};
 use crate::history::{Call, Reply};
 
-/// The epoch of a resource that was never edited or resumed.
+/// An epoch counts a resource's edits and resumes. A restriction takes effect only in the epoch that it names.
 const FIRST_EPOCH: Epoch = Epoch { generation: 1, resumes: 0 };
+
+/// Rates are in millionths of a cost unit per second.
+const ONE_CALL_PER_SECOND: u64 = 1_000_000;
 
 /// An empty endpoint matches all calls.
 const ALL_CALLS: &str = "";
@@ -77,10 +83,10 @@ impl Run {
     }
 
     fn set_rate_based_on(self, calls: u64, observed: Observed) -> Run {
-        let rate = calls * 1_000_000;
+        let rate = calls * ONE_CALL_PER_SECOND;
         self.restrict(
             ALL_CALLS,
-            Restriction::Rate(ReducedRate { rate, estimate: rate, full: 12_000_000, observed }),
+            Restriction::Rate(ReducedRate { rate, estimate: rate, full: 12 * ONE_CALL_PER_SECOND, observed }),
         )
     }
 

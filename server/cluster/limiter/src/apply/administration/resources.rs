@@ -5,6 +5,7 @@
 //! neither step resets the counted use.
 //!
 //! A *generation* is a definition's version number. Updates and deletions name it to detect concurrent changes.
+//! A *team* is a group of access tokens, and may create only its share of the resources.
 
 use crate::{
     apply::{Limiter, counters::COUNTER_MEMORY_FULL, results::coalesce::forget_results},
@@ -87,8 +88,9 @@ impl Limiter {
             return Err(CommandError::StaleGeneration { current: state.generation });
         }
 
+        let is_explicitly_defined = state.instance.is_none();
         // The template that takes over: it turns an override into an instance, or adopts the instances of a deleted template.
-        let successor = if state.instance.is_none() { self.template_for(name) } else { None };
+        let successor = if is_explicitly_defined { self.template_for(name) } else { None };
         if successor.is_none()
             && !delete.force
             && let Some(instance) = self.instance_in_use(name)
@@ -194,6 +196,7 @@ impl Limiter {
         self.remove_from_indexes(&state);
         forget_results(&mut self.result_ends, name, &state);
         self.invalidations.unwatch(name);
+        // A permit is either leased or *settleable*: it holds no slots, but a release can still correct its cost.
         let leased = state.leased.iter().map(|(id, ())| *id);
         for id in leased.chain(state.settleable.iter().map(|(id, _)| *id)) {
             let permit = self.permits.remove(id);
@@ -217,7 +220,8 @@ impl Limiter {
         // Count one resource against its creator's quota.
         self.created.add(state.created_by, state.effective.name.clone(), 1);
         self.templates.add(state);
-        if state.instance.is_none() {
+        let is_explicitly_defined = state.instance.is_none();
+        if is_explicitly_defined {
             self.defined.insert(state.effective.name.clone(), ());
         }
     }

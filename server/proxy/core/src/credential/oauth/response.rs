@@ -48,13 +48,15 @@ impl Fields {
     /// The top-level fields, and the fields of the outermost object that has an access token.
     fn search(document: &Value) -> Fields {
         let mut top = Fields::of_object(document);
+        if top.access_token().is_some() {
+            return top;
+        }
         let mut queue = VecDeque::from([document]);
-        while top.access_token().is_none()
-            && let Some(value) = queue.pop_front()
-        {
+        while let Some(value) = queue.pop_front() {
             let inner = Fields::of_object(value);
             if inner.access_token().is_some() {
                 top.0.extend(inner.0);
+                break;
             }
             queue.extend(value.as_object().into_iter().flat_map(|object| object.values()));
             queue.extend(value.as_array().into_iter().flatten());

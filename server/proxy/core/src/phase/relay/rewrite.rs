@@ -49,7 +49,9 @@ pub async fn rewrite_body(
 
     // Rewrite a small body in memory. If the result does not fit in memory, go on to streaming.
     if let Some(plain) = body.whole().and_then(|data| coding.decode(data, IN_MEMORY_BYTES_MAX)) {
+        // Return here if the body needs no change.
         let encoded = rewrite_and_encode(call, headers, &plain, coding)?;
+        // The first frame's worth of bytes does not count against the proxy's memory for responses.
         let free_allowance = FRAME_BYTES;
         let mut memory = call.upstream.context.capacities.responses.reserve(free_allowance);
         if memory.try_grow_to(encoded.len() as u64) {
