@@ -1,6 +1,8 @@
 //! The complete description of a run. A scenario can be written to a file, minimised and run again.
 //!
 //! In *liveness mode*, all faults end partway through, and the cluster must recover. In *safety mode*, they never end.
+//!
+//! A *fleet* is a group of workers that call a simulated vendor, with an account that no other client uses.
 
 use serde::{Deserialize, Serialize};
 use tollgate_limiter::{LogVersion, Resource};
@@ -68,6 +70,7 @@ pub struct Scenario {
     #[serde(default)]
     pub begins_outdated: bool,
     /// The log version of that release, if it is 0.3.0 or later. Such a release has tokens, and can serve a fleet.
+    /// If this is `None` although `begins_outdated` is set, the seed chooses log version 1 or 2.
     #[serde(default, rename = "begins_with_rules")]
     pub initial_log_version: Option<u32>,
     /// The nodes start with empty disks and a list of peers, and manage the membership without an operator.
@@ -117,7 +120,7 @@ impl Scenario {
         let begins_without_ids =
             seed >= FIRST_SEED_WITHOUT_IDS && Random::new(seed, "ids").chance_per_mille(300);
         let begins_before_v0_3 = !begins_without_ids && Random::new(seed, "versions").chance_per_mille(300);
-        // Version 0.1.0 handles vendor responses differently.
+        // Such a run may begin with version 0.1.0, which handles vendor responses differently.
         let fleet = if begins_before_v0_3 { None } else { Fleet::draw(seed) };
         let initial_log_version =
             if begins_without_ids || begins_before_v0_3 { None } else { draw_log_version(seed, fleet) };

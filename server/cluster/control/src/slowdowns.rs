@@ -5,6 +5,7 @@
 //! real limit shows as a pattern: the vendor refuses calls, accepts calls, and refuses calls again.
 //!
 //! An allowance applies to one endpoint or to the failure's whole *group*, which is usually all calls with the same API key.
+//! Its `Unit` says whether it limits the rate or the slots. `Evidence` lists the recent attempts of a group or an endpoint.
 //!
 //! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
@@ -73,7 +74,11 @@ impl Slowdowns {
     pub fn on_grant(&mut self, granted: &Attempt, now: ClusterTime, changes: &mut Vec<RestrictionChange>) {
         for (calls, slowdown) in &mut self.0 {
             let Some(allowance) = &mut slowdown.allowance else { continue };
-            if granted.is_in(calls) && allowance.on_grant(granted.cost, now) {
+            if !granted.is_in(calls) {
+                continue;
+            }
+            let has_changed = allowance.on_grant(granted.cost, now);
+            if has_changed {
                 changes.push(allowance.to_change(calls));
             }
         }
@@ -137,6 +142,7 @@ impl Slowdowns {
         let Some(recovery_index) = find_recovery(evidence, slowdown.last_burst_at) else {
             return false;
         };
+        // A burst has another threshold if the allowance has grown since its last cut.
         let is_rising = slowdown.allowance.as_ref().is_some_and(Allowance::is_rising);
         let Some(burst) = RefusalBurst::find(&evidence.attempts[recovery_index..], is_rising) else {
             return false;
@@ -153,7 +159,7 @@ impl Slowdowns {
         };
         // End the old allowance if it limits something else, such as slots where the rate is now suspected.
         if let Some(replaced) = slowdown.allowance.take_if(|allowance| allowance.unit() != unit) {
-            changes.push(RestrictionChange { until: now, ..replaced.to_change(calls) });
+            changes.push(change_to_end(&replaced, calls, now));
         }
         let Some(allowance) = Allowance::cut(slowdown.allowance.as_ref(), unit, &measurement, failed) else {
             return false;
@@ -189,10 +195,15 @@ impl Slowdowns {
             }
             slowdown.last_burst_at = now;
             if let Some(allowance) = slowdown.allowance.take() {
-                changes.push(RestrictionChange { until: now, ..allowance.to_change(calls) });
+                changes.push(change_to_end(&allowance, calls, now));
             }
         }
     }
+}
+
+/// The change that ends an allowance, by letting it expire now.
+fn change_to_end(allowance: &Allowance, calls: &CallScope, now: ClusterTime) -> RestrictionChange {
+    RestrictionChange { until: now, ..allowance.to_change(calls) }
 }
 
 /// Slowing a whole group needs refusals at several endpoints, unless the group has only one endpoint.

@@ -204,6 +204,7 @@ impl Forwarder {
                 "this port is the HTTPS_PROXY of `tollgate run`: send CONNECT, or a request with a whole URL",
             ));
         };
+        // `hosts` knows a scheme only for the vendors' hosts.
         let Some(scheme) = self.hosts.scheme_of(&target).cloned() else {
             return self.pass_through(&target, request).await;
         };

@@ -2,6 +2,7 @@
 //!
 //! The program opens a tunnel with CONNECT. `serve_tunnel` decrypts it, and hands each request to `call_vendor`, which sends a
 //! request for `https://api.crm.example/contacts` to a URL such as `http://PROXY/crm/contacts`.
+//! An *upstream* is a vendor that the proxy forwards calls to, and its *base path* is its path at the proxy, here `/crm`.
 
 use std::{
     error::Error as _,
@@ -204,7 +205,7 @@ fn is_same_name(name: &str, host: &str) -> bool {
     name.trim_end_matches('.').eq_ignore_ascii_case(host)
 }
 
-/// Wraps the problem as a TLS error, so that `serve_tunnel` prints it.
+/// Wraps the problem as a TLS error, so that `report_failed_handshake` prints it.
 fn tls_error(problem: String) -> io::Error {
     io::Error::other(rustls::Error::General(problem))
 }

@@ -32,6 +32,7 @@ struct Refusal<'a> {
 
 /// Checks the history for the properties that this module describes.
 pub fn check(history: &History, verdict: &mut Verdict) {
+    // Only a run whose workers call a simulated vendor has an account.
     let Some((resource, _)) = &history.account else { return };
     let log = CallLog::from_history(history, resource);
     let refusals = scoped_refusals(&log);
@@ -95,8 +96,9 @@ fn check_wait_is_obeyed<'a>(log: &CallLog<'a>, refusal: &Refusal<'a>, verdict: &
     let key_wait = refusal.widened_by.and_then(|other| other.wait()).map(|other_wait| other_wait.min(wait));
     verdict.count("S13 refusals that widen to the key", u64::from(key_wait.is_some()));
     let too_early = log.granted_within(response, wait).find(|call| {
-        refusal.action.is_none_or(|refused| refused == action(call.acquire, call.step.log_version))
-            || key_wait.is_some_and(|key_wait| call.at() < response.at() + key_wait)
+        let is_concerned =
+            refusal.action.is_none_or(|refused| refused == action(call.acquire, call.step.log_version));
+        is_concerned || key_wait.is_some_and(|key_wait| call.at() < response.at() + key_wait)
     });
     if let Some(call) = too_early {
         let message = "a permit is granted during the wait that the vendor requested".to_owned();
@@ -105,15 +107,15 @@ fn check_wait_is_obeyed<'a>(log: &CallLog<'a>, refusal: &Refusal<'a>, verdict: &
 }
 
 fn check_denial_has_a_reason(denied: &DeniedRequest, refusals: &[Refusal], verdict: &mut Verdict) {
-    let (key, calls) = match denied.reason {
-        // This pace follows an open circuit, which the `keys` checker verifies.
+    let (key, held_calls) = match denied.reason {
+        // A pace is a reduced rate. This pace follows an open circuit, which the `keys` checker verifies.
         DenialReason::Paced { pace, .. } if pace.cause == Some(PaceCause::Outage) => return,
         DenialReason::Paused { key, calls, .. } | DenialReason::Paced { key, calls, .. } => (key, calls),
         _ => return,
     };
     verdict.count("S13 requests held after refusals", 1);
     let own_action = action(denied.acquire, LogVersion::LATEST);
-    let explains = |refusal: &Refusal| match calls {
+    let explains = |refusal: &Refusal| match held_calls {
         Some(calls) => calls.operation == *own_action && refusal.action == Some(own_action),
         // The denial applies to the whole key.
         None => refusal.action.is_none() || refusal.widened_by.is_some(),

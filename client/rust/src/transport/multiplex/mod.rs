@@ -3,11 +3,13 @@
 //!
 //! This module replaces only the gRPC call of one try. Deadlines, retries and failover stay in `attempt.rs`. A try is sent as a
 //! unary call if few tries are in flight, if the first stream is still opening, or if no stream can be opened.
+//!
+//! Each *traffic class* (queued requests, immediate requests, and control calls such as releases) has its own connection, and so
+//! its own streams. `Calls` tracks the open calls of one stream, and `Messages` is the channel of its outgoing messages.
 
 mod calls;
 
 use std::{
-    mem,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -156,8 +158,9 @@ impl Multiplexer {
         // Set the backoff in advance, in case the network blocks streams. A stream that opens clears it.
         state.no_stream_before = Some(now + STREAM_LIFETIME);
         let (calls, messages) = Calls::new(now, node.token());
-        // If the last stream worked, use the new one before it has opened. It sets the flag again once it has.
-        if mem::take(&mut state.last_stream_worked) {
+        // If the last stream worked, use the new one before it has opened. `record_opened` sets the flag again.
+        if state.last_stream_worked {
+            state.last_stream_worked = false;
             state.current = Some(calls.clone());
         }
 

@@ -103,12 +103,17 @@ impl Services {
     fn serve_authenticated(&mut self, caller: Principal, request: Request<Body>) -> ResponseFuture {
         let may_be_audited = !request.uri().path().starts_with(PERMIT_SERVICE_PREFIX);
         let remote_peer = RemotePeer::of(request.extensions());
+        // The actor is the caller's identity and IP address, as the audit log records them.
         let actor = if may_be_audited { Some(actor_of(&caller, remote_peer)) } else { None };
 
+        // The first call of `admits` counts the connection against the caller's token.
+        let has_too_many_connections = match (&caller, remote_peer) {
+            (Principal::Bearer(bearer), Some(client)) => !client.admits(bearer.id),
+            _ => false,
+        };
         let response: ResponseFuture = match caller {
             Principal::Anonymous | Principal::Administrator => self.dispatch(request),
-            // Count the connection against the caller's token, and reject the request if that token has too many connections.
-            Principal::Bearer(bearer) if remote_peer.is_some_and(|client| !client.admits(bearer.id)) => {
+            Principal::Bearer(_) if has_too_many_connections => {
                 Box::pin(async { Ok(Failure::too_many_connections().into_status().into_http()) })
             }
             // The fast path does all its work before it responds, so the token need not stay set while the body is sent.

@@ -1,4 +1,6 @@
 //! The leader's side of the `Forward` stream: passes calls that other nodes forward to this node's replica.
+//!
+//! An *outcome* is the encoded reply to one call, with the id of that call. A `ForwardReply` is a message of several outcomes.
 
 use std::{collections::BTreeSet, future, mem, pin::Pin};
 
@@ -66,7 +68,7 @@ pub async fn serve(
     }
 }
 
-/// The outcomes of the calls of one message, as they are decided. An outcome is an encoded reply with the id of its call.
+/// The outcomes of the calls of one message, as they are decided.
 type Outcomes = Pin<Box<dyn Stream<Item = Vec<ForwardedOutcome>> + Send>>;
 
 /// The calls of a stream that have no reply yet.
@@ -123,12 +125,17 @@ impl ServedCalls {
                 Ok(Call::Command { command: Command::GiveBack(permit), .. }) => {
                     replica.give_back(permit);
                 }
-                Ok(call) if self.open.admit(call.wait().is_some()) => {
+                Ok(call) => {
+                    let may_wait = call.wait().is_some();
+                    let is_admitted = self.open.admit(may_wait);
+                    if !is_admitted {
+                        self.refuse(id, ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER });
+                        continue;
+                    }
                     // `admit` has counted the call as in flight. `submit` stores its canceller.
-                    admitted.push(AdmittedCall { id, may_wait: call.wait().is_some() });
+                    admitted.push(AdmittedCall { id, may_wait });
                     calls.push(call);
                 }
-                Ok(_) => self.refuse(id, ReplicaError::Overloaded { retry_after: OVERLOADED_RETRY_AFTER }),
                 Err(reason) => {
                     warn!(from, reason, "a forwarded call is refused");
                     // The call cannot be decoded or is not allowed, so it had no effect. Reply `NotLeader`, so that the follower

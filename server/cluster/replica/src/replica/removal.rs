@@ -59,12 +59,13 @@ impl<C> Replica<C> {
         };
         let RequestedRemoval { id, requested_at_tick, .. } = *removal;
         let missing = self.voters_missing_for_quorum_without(id, removal.index);
-        if !missing.is_empty() && self.ticks - requested_at_tick < REMOVAL_TICKS {
+        let keeps_quorum = missing.is_empty();
+        if !keeps_quorum && self.ticks - requested_at_tick < REMOVAL_TICKS {
             return;
         }
         let taken = self.leadership.as_mut().and_then(|leadership| leadership.removal.take());
         let Some(RequestedRemoval { caller, .. }) = taken else { return };
-        if !missing.is_empty() {
+        if !keeps_quorum {
             let refusal = MemberRefusal::QuorumLost { without: id, missing };
             self.refuse_change(caller, refusal);
         } else if id == self.config.id {

@@ -34,6 +34,7 @@ struct Level {
 
 const SLOW_DOWN: &str = "Slow down the work that can wait, or give it a budget.";
 
+/// Each level is checked independently. The threshold of `QUOTA_WILL_NOT_LAST` applies to the forecast, not to the current use.
 const LEVELS: [Level; 4] = [
     Level {
         kind: QUOTA_USED_UP,
@@ -61,7 +62,7 @@ const LEVELS: [Level; 4] = [
 pub struct Quota {
     /// The limit's name.
     pub limit: String,
-    /// The key that the counter is for, if the limit counts each key.
+    /// The key that the counter is for, if the limit counts each key. Otherwise empty.
     pub key: String,
     /// Whether this is the fullest of the counters of several consumers or subjects.
     pub is_fullest: bool,

@@ -1,5 +1,8 @@
 //! Reads `[[route]]` tables, which give the calls that match a path their labels, cost and settings.
 //!
+//! A `Variable` names a value of a call: a captured path segment (`{id}`), a query parameter (`{query.page}`) or a field of the
+//! body (`{body.people}`). A `Template` is a text with at most one variable.
+//!
 //! A fault does not stop the reading: `reader.reject` records it, so that the user sees all faults at once. `reader.finish`
 //! reports the unknown keys of a table.
 
@@ -62,10 +65,10 @@ pub(super) fn condition<'i>(reader: &mut Reader<'i>, route: &mut Section<'_, 'i>
             "must be a capture such as \"{id}\" or a parameter such as \"{query.page}\"",
         );
     }
-    let is = reader.one_or_more(&mut section, "is");
+    let allowed_values = reader.one_or_more(&mut section, "is");
     let at_least = reader.integer(&mut section, "at_least");
     reader.finish(section);
-    Some(Condition { value: value?, is, at_least })
+    Some(Condition { value: value?, is: allowed_values, at_least })
 }
 
 fn read_settings<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Settings {

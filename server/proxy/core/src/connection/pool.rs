@@ -2,7 +2,7 @@
 //!
 //! A handshake can take longer than a permit stays usable. So the pool connects in advance: it keeps a connection ready for each
 //! call that will soon get a permit, and replaces connections that the vendor closes. A call takes a connection only once it has
-//! its permit.
+//! its permit. Connecting in advance is called *warming*.
 
 use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
@@ -78,7 +78,8 @@ impl Pool {
     /// How long before its expected permit a call should ask the pool to prepare a connection: twice the time that the pool
     /// needs to notice that one is missing, and to open it.
     pub fn lead_time(&self) -> Duration {
-        2 * (self.state.lock().idle.handshake + TICK)
+        let mean_connect_time = self.state.lock().idle.handshake;
+        2 * (mean_connect_time + TICK)
     }
 
     /// Keeps a connection ready for a call that will soon get a permit, until the returned guard is dropped. `burst` is the most
@@ -115,7 +116,7 @@ impl Pool {
     pub async fn take(self: &Arc<Pool>) -> Result<IdleConnection, BoxError> {
         let next = {
             let mut state = self.state.lock();
-            // Keep one connection in use for each call that expects a permit, and one for this call.
+            // Use the spare connections and one more in turn. That keeps them alive, and lets any others expire.
             let in_rotation = state.spare_connections_wanted() + 1;
             if let Some(idle) = state.idle.take(in_rotation) {
                 return Ok(idle);

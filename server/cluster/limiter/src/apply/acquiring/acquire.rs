@@ -43,6 +43,7 @@ pub(crate) struct Plan {
     pub alternative: u32,
     /// The position of the granting resource in the table of all resources.
     pub position: ResourcePosition,
+    /// Empty if the resource has no keys.
     pub key: Label,
     pub demands: Demands,
 }
@@ -117,6 +118,7 @@ impl Limiter {
     ) -> Option<CommandResult> {
         match self.has_current_instances(acquire, now) {
             Ok(true) => {}
+            // A resource must first be created from its template, or updated.
             Ok(false) => return None,
             Err(no_room_for_instance) => return Some(Err(no_room_for_instance)),
         }
@@ -155,6 +157,7 @@ impl Limiter {
         if let Some(wait) = self.retry_waits_for(acquire, now.cluster) {
             return Ok(Decision::Deny(Denial { alternative: *among.start(), ..call_under_way(wait) }));
         }
+        // The outer error means that the request is invalid, and the inner error that no resource can grant it now.
         match self.choose_resource(acquire, among, now, plan)? {
             Ok(()) => Ok(Decision::Grant),
             Err(denial) => Ok(Decision::Deny(denial)),

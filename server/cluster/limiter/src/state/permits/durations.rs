@@ -2,7 +2,8 @@
 //!
 //! After a client times out, the vendor may still be working on the *unanswered* call, so its concurrency slots must stay taken.
 //! The *hold* is how long they stay taken, counted from the grant. If the vendor refuses (throttles) a call just after a hold has
-//! ended, the hold was probably too short, and later holds are lengthened.
+//! ended, the hold was probably too short, and later holds are lengthened (*stretched*). The time in which a refusal
+//! has this effect is the *trial*.
 //!
 //! Only the tail of the distribution matters. So successful (*served*) calls are counted in blocks, and each block keeps only its
 //! longest duration. They are tracked for the whole resource, and for each *action* (operation or endpoint).
@@ -144,6 +145,7 @@ impl Durations {
         let age = now.since(granted_at);
         let usual = match self.probably_ends_within(action, age) {
             Some(usual) => usual,
+            // No call has been served yet. Without an initial hold, the call keeps its slots for its whole lease.
             None => self.allot_initial_hold(slots)?,
         };
         let extra_time = self.allot_extra_time(action, age, usual);
@@ -160,7 +162,8 @@ impl Durations {
 
     /// Shortens later holds if the trial has passed without a refusal.
     fn conclude_passed_trial(&mut self, now: ClusterTime) {
-        if self.trial.take_if(|trial| trial.ends <= now).is_some() {
+        if self.trial.is_some_and(|trial| trial.ends <= now) {
+            self.trial = None;
             self.stretch_percent = self.stretch_percent * 3 / 4;
         }
     }

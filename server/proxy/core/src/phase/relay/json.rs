@@ -1,7 +1,7 @@
 //! Rewrites links in streaming JSON: pagination links, and links in the fields that the preset names. All other bytes are
 //! unchanged.
 
-use std::{io, mem};
+use std::io;
 
 use memchr::memchr2;
 use tokio::task::yield_now;
@@ -195,7 +195,8 @@ impl LinkScanner {
             b'\\' => self.position = Position::AfterBackslash,
             b'"' => {
                 self.position = Position::OutsideString;
-                if mem::take(&mut self.is_held) {
+                if self.is_held {
+                    self.is_held = false;
                     self.output_held_string(out);
                 }
             }
@@ -207,7 +208,8 @@ impl LinkScanner {
     /// Outputs the complete string that was withheld, rewritten if it is a link to the vendor.
     fn output_held_string(&mut self, out: &mut Vec<u8>) {
         let link = serde_json::from_slice::<String>(&self.string).ok();
-        let rewritten = link.and_then(|link| serde_json::to_vec(&self.links.absolute(&link)?).ok());
+        let link_to_proxy = link.and_then(|link| self.links.absolute(&link));
+        let rewritten = link_to_proxy.and_then(|link| serde_json::to_vec(&link).ok());
         self.has_changed |= rewritten.is_some();
         out.extend(rewritten.as_ref().unwrap_or(&self.string));
     }
@@ -229,7 +231,11 @@ impl LinkScanner {
 
     /// Returns the bytes that are still withheld from the output.
     fn take_held_bytes(&mut self) -> Vec<u8> {
-        if mem::take(&mut self.is_held) { self.string.clone() } else { Vec::new() }
+        if !self.is_held {
+            return Vec::new();
+        }
+        self.is_held = false;
+        self.string.clone()
     }
 }
 

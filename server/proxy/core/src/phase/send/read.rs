@@ -2,6 +2,7 @@
 //!
 //! A `Judgement` is the proxy's classification of a response. Its `verdict` says whether the vendor performed the call and why it
 //! failed, and its `report` is what the response says about limits. An `Answer` is the response as it is sent to the cluster.
+//! A `Meter` extracts costs and errors from a response.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -77,8 +78,9 @@ pub fn buffer_response(
 
     let limit = buffer_limit(call, head.status, &head.headers, body.size_hint().exact());
     let context = &call.upstream.context;
-    let free_allowance = FRAME_BYTES;
-    let memory = context.capacities.responses.reserve(free_allowance);
+    // The first bytes do not count against the memory for responses.
+    let uncounted_bytes = FRAME_BYTES;
+    let memory = context.capacities.responses.reserve(uncounted_bytes);
     let idle_timeout = context.settings.vendor_timeout;
     async move {
         if has_unsupported_coding {
@@ -179,7 +181,8 @@ fn verdict_for_cluster(status: StatusCode, judgement: &Judgement) -> Option<Verd
     let is_known_error = judgement.report.is_refusal_or_known_error();
     let is_retryable = judgement.verdict.retry() != Retry::No;
     let is_guessed_error = status.is_success() && is_retryable && !is_known_error;
-    if !judgement.report.is_by_route && !is_guessed_error {
+    let matches_route_error_rule = judgement.report.is_by_route;
+    if !matches_route_error_rule && !is_guessed_error {
         return None;
     }
     // Blame a missing permission on the call, so that the cluster keeps using this key for other calls.
@@ -194,7 +197,8 @@ fn has_failed(call: &Call, status: StatusCode, judgement: &Judgement, body: Opti
     if judgement.verdict.cause == Cause::None {
         return false;
     }
-    if !status.is_success() || judgement.report.is_by_route {
+    let matches_route_error_rule = judgement.report.is_by_route;
+    if !status.is_success() || matches_route_error_rule {
         return true;
     }
     // A batch has failed only if the vendor has refused it as a whole.
@@ -205,8 +209,8 @@ fn has_failed(call: &Call, status: StatusCode, judgement: &Judgement, body: Opti
     body.is_some_and(|body| !may_have_model_output(call, judgement, body))
 }
 
-/// The headers to report to the cluster. Omits a `Retry-After` that this call waits for alone, because the cluster would
-/// otherwise pause other calls too.
+/// The headers to report to the cluster. Omits a `Retry-After` that this call waits for alone (`backs_off_alone`),
+/// because the cluster would otherwise pause other calls too.
 fn reported_headers<'h>(call: &Call, judgement: &Judgement, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
     let report = &judgement.report;
     // The wait concerns other calls too if the vendor says which limit is exhausted, or which calls it refuses.

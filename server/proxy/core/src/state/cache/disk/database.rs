@@ -2,6 +2,9 @@
 //! are stored in `chunks`, whose rows never change. `tenants` says which customer an entry belongs to.
 //!
 //! The cluster decides which entries are valid: `version` is its count of invalidations, and `epoch` identifies the cluster.
+//!
+//! In `tenants`, `id` is the entry's id, and `instance` is the customer's resource, such as `hubspot/4711`. `removed_at` is not a
+//! time: it is the tenant's version when a customer of that name was last removed, or 0.
 
 use std::{
     collections::HashMap,
@@ -23,6 +26,7 @@ use crate::state::cache::{Lookup, Record};
 const FILE: &str = "responses-1.sqlite";
 
 /// With these settings, a machine crash may lose the latest responses, but does not corrupt the database.
+/// A negative `cache_size` is in KiB, so SQLite caches 16 MiB.
 const SCHEMA: &str = "
     PRAGMA page_size = 4096;
     PRAGMA auto_vacuum = INCREMENTAL;
@@ -189,6 +193,7 @@ impl Database {
         let retire_old_entry = "UPDATE entries SET key = NULL, expires_at = 0, last_use = 0 WHERE key = ?1";
         transaction.prepare_cached(retire_old_entry)?.execute([key])?;
 
+        // The columns of `entries` in order, after the `id`, which SQLite assigns in place of `NULL`.
         let values = params![
             key,
             record.epoch.cast_signed(),
@@ -268,7 +273,7 @@ impl Database {
         // Shrink the database file only if it exceeds `--cache-size`, as it does after that option was lowered. Otherwise SQLite
         // simply reuses the pages of deleted entries.
         if self.pages("PRAGMA page_count")? * PAGE_BYTES > self.bytes_max {
-            // The pragma frees pages only as its rows are read.
+            // The pragma frees up to 8,192 pages (32 MiB), but only as its rows are read.
             self.connection
                 .prepare("PRAGMA incremental_vacuum(8192)")?
                 .query_map([], |_| Ok(()))?
