@@ -101,7 +101,10 @@ impl ResourceController {
             self.attempts.mark_ignored(position);
             return;
         }
-        self.attempts.mark_failed(&failed, self.own_waits.shared_wait(&failed));
+        // The wait that the vendor has stated, unless it applies only to the refused call.
+        let shared_wait = self.own_waits.shared_wait(&failed);
+        self.attempts.mark_failed(&failed, shared_wait);
+        // An allowance is a reduced rate or number of slots that `slowdowns` has imposed.
         let has_lower_limit = self.slowdowns.has_allowance_for(self.attempts.get(position));
         let extent = self.pauses.on_failure(&self.attempts, &failed, has_lower_limit, changes);
         if extent == FailureExtent::EndpointOnly {

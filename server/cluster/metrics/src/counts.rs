@@ -29,6 +29,9 @@ use crate::{
 /// The maximum number of permits whose calls were counted before their release. The oldest are forgotten first.
 const REPORTED_MAX: usize = 10_000;
 
+/// The number of a request's main resource among its alternatives. The other alternatives are its fallbacks.
+const MAIN_RESOURCE: u32 = 0;
+
 /// Values of the `outcome` label of the `batch_records` metric.
 const DONE: &str = "done";
 const FAILED: &str = "failed";
@@ -59,67 +62,6 @@ struct ResourceCounts {
     uncounted_calls_warning: WarningThrottle,
 }
 
-impl ResourceCounts {
-    fn count_consumer_grant(&mut self, metrics: &Metrics, resource: &ResourceName, consumer: &Label) {
-        // A series that has been evicted must be looked up again.
-        if let Some(cached) = self.by_consumer.get(consumer)
-            && cached.try_add(1)
-        {
-            return;
-        }
-        let count = metrics.consumer_grants.add(ConsumerLabels::new(resource, consumer), 1);
-        // Cache the series, unless there was no room for it and the consumer was counted in the shared overflow series. If the
-        // cache is full, first drop the entries whose series were evicted.
-        if count.exists() {
-            if self.by_consumer.len() >= SERIES_MAX {
-                self.by_consumer.retain(|_, count| count.exists());
-            }
-            self.by_consumer.insert(consumer.clone(), count);
-        }
-    }
-
-    /// The cached series of the denials with this limit and reason, added if it is missing.
-    fn denials_mut(&mut self, limit: &Option<LimitName>, reason: &'static str) -> &mut CachedCount {
-        let position = self.denials.iter().position(|known| known.limit == *limit && known.reason == reason);
-        let index = position.unwrap_or_else(|| {
-            self.denials.push(DenialCount { limit: limit.clone(), reason, count: CachedCount::default() });
-            self.denials.len() - 1
-        });
-        &mut self.denials[index].count
-    }
-
-    /// The cached series of the vendor calls with this outcome, added if it is missing.
-    fn vendor_calls_mut(&mut self, outcome: CallOutcome) -> &mut CachedCount {
-        let position = self.vendor_calls.iter().position(|(known, _)| *known == outcome);
-        let index = position.unwrap_or_else(|| {
-            self.vendor_calls.push((outcome, CachedCount::default()));
-            self.vendor_calls.len() - 1
-        });
-        &mut self.vendor_calls[index].1
-    }
-}
-
-/// The minimum interval between warnings of one kind about one resource. A misspelt operation, for example, may be called a
-/// thousand times a second.
-const WARNING_INTERVAL: Nanos = Nanos::from_secs(60);
-
-/// Allows one warning in each `WARNING_INTERVAL`.
-#[derive(Default)]
-struct WarningThrottle {
-    logged_at: Option<Nanos>,
-}
-
-impl WarningThrottle {
-    /// Returns whether the caller may warn now. If so, starts the next interval.
-    fn claim(&mut self, now: Nanos) -> bool {
-        let is_due = self.logged_at.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
-        if is_due {
-            self.logged_at = Some(now);
-        }
-        is_due
-    }
-}
-
 struct DenialCount {
     limit: Option<LimitName>,
     reason: &'static str,
@@ -143,7 +85,7 @@ impl Counts {
             self.observe_wait(wait_label(answer), waited);
         }
         let CallSubject::Acquire(acquire) = about else { return };
-        // Count under the resource that decided. Alternative 0 is the request's main resource, and the rest are its fallbacks.
+        // Count under the resource that decided.
         let series_name = |alternative| about.resource(alternative).map(|name| limiter.series_name(name));
         match answer {
             Ok(CommandOutcome::Granted(grant)) if grant.replayed => {
@@ -159,7 +101,7 @@ impl Counts {
                 self.count_denial(resource, denial);
             }
             Ok(CommandOutcome::Shared(_)) => {
-                let Some(resource) = series_name(0) else { return };
+                let Some(resource) = series_name(MAIN_RESOURCE) else { return };
                 let (metrics, counts) = self.counts_of(resource);
                 metrics.results_shared.add_cached(
                     &mut counts.results_shared,
@@ -315,6 +257,67 @@ impl Counts {
     /// Records the duration of a wait that has ended.
     pub fn observe_wait(&self, outcome: &'static str, waited: Nanos) {
         self.metrics.wait_seconds.get_or_create(&WaitLabels { outcome }).observe(seconds(waited));
+    }
+}
+
+impl ResourceCounts {
+    fn count_consumer_grant(&mut self, metrics: &Metrics, resource: &ResourceName, consumer: &Label) {
+        // A series that has been evicted must be looked up again.
+        if let Some(cached) = self.by_consumer.get(consumer)
+            && cached.try_add(1)
+        {
+            return;
+        }
+        let count = metrics.consumer_grants.add(ConsumerLabels::new(resource, consumer), 1);
+        // Cache the series, unless there was no room for it and the consumer was counted in the shared overflow series. If the
+        // cache is full, first drop the entries whose series were evicted.
+        if count.exists() {
+            if self.by_consumer.len() >= SERIES_MAX {
+                self.by_consumer.retain(|_, count| count.exists());
+            }
+            self.by_consumer.insert(consumer.clone(), count);
+        }
+    }
+
+    /// The cached series of the denials with this limit and reason, added if it is missing.
+    fn denials_mut(&mut self, limit: &Option<LimitName>, reason: &'static str) -> &mut CachedCount {
+        let position = self.denials.iter().position(|known| known.limit == *limit && known.reason == reason);
+        let index = position.unwrap_or_else(|| {
+            self.denials.push(DenialCount { limit: limit.clone(), reason, count: CachedCount::default() });
+            self.denials.len() - 1
+        });
+        &mut self.denials[index].count
+    }
+
+    /// The cached series of the vendor calls with this outcome, added if it is missing.
+    fn vendor_calls_mut(&mut self, outcome: CallOutcome) -> &mut CachedCount {
+        let position = self.vendor_calls.iter().position(|(known, _)| *known == outcome);
+        let index = position.unwrap_or_else(|| {
+            self.vendor_calls.push((outcome, CachedCount::default()));
+            self.vendor_calls.len() - 1
+        });
+        &mut self.vendor_calls[index].1
+    }
+}
+
+/// The minimum interval between warnings of one kind about one resource. A misspelt operation, for example, may be called a
+/// thousand times a second.
+const WARNING_INTERVAL: Nanos = Nanos::from_secs(60);
+
+/// Allows one warning in each `WARNING_INTERVAL`.
+#[derive(Default)]
+struct WarningThrottle {
+    logged_at: Option<Nanos>,
+}
+
+impl WarningThrottle {
+    /// Returns whether the caller may warn now. If so, starts the next interval.
+    fn claim(&mut self, now: Nanos) -> bool {
+        let is_due = self.logged_at.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL);
+        if is_due {
+            self.logged_at = Some(now);
+        }
+        is_due
     }
 }
 

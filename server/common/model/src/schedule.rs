@@ -59,6 +59,7 @@ impl Schedule {
     pub fn never_closes(&self) -> bool {
         // A gap can only begin where a time range ends. So there is no gap if every such end lies within some range.
         for hours in &self.open {
+            // The end is exclusive, so an end at 24:00 is minute 0 of the next day.
             let ends_next_day = hours.to <= hours.from || hours.to == MINUTES_PER_DAY;
             let end_minute = hours.to % MINUTES_PER_DAY;
             for day in (0..7).filter(|day| hours.starts_on(*day)) {
@@ -83,6 +84,7 @@ impl Schedule {
 
         let clock_changes = zone.following(now).map(|change| change.timestamp());
         let mut boundaries: Vec<Timestamp> = clock_changes.take_while(|change| *change < horizon).collect();
+        // Add the starts and ends of all ranges on every day from yesterday on. `next_change` skips instants that change nothing.
         for day_start in (-1..=days).filter_map(|day| midnight_after(today, day)) {
             for minute in self.open.iter().flat_map(|hours| [hours.from, hours.to]) {
                 if let Ok(local_time) = day_start.checked_add(i64::from(minute).minutes()) {

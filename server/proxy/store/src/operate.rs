@@ -1,5 +1,5 @@
 //! Retries and cancels stored calls at an operator's request. A *dead letter* is a call that has failed or whose outcome is
-//! unknown. A *line* is the queue that a call waits in.
+//! unknown. A *line* is the queue that a call waits in. A `Change` is an open write transaction.
 
 use crate::{
     CallId, CallbackState, LineLabels, Outcome, Result, State, Store,
@@ -79,6 +79,7 @@ impl Change<'_> {
         let is_partial = call.state.is_dead() && was_partly_performed(self, call)?;
         // Free the idempotency key, so that the caller can submit the call again. Keep the key if the vendor may have performed
         // the call: if its outcome is unknown, or if the store was restored from a copy and may not know that it was sent.
+        // In the SQL, the key 0 means no key, and the hold `RESTORED` marks a line of such a restored store.
         if call.state != State::Unknown {
             self.database.execute(
                 "UPDATE tollgate_calls SET idempotency_key = 0
@@ -124,9 +125,9 @@ fn retryable_calls(change: &mut Change<'_>, ids: &[CallId]) -> Result<Vec<CallRo
 
     // Skip calls whose bodies were erased when their tenant was removed. An encrypted body is otherwise never empty.
     let select_erased = "SELECT seq FROM tollgate_requests WHERE seq = $1 AND length(body) = 0";
-    let runs = calls.iter().map(|call| values![call.id.seq]).collect();
+    let parameters = calls.iter().map(|call| values![call.id.seq]).collect();
     let mut retryable = Vec::new();
-    for (call, erased) in calls.into_iter().zip(change.database.look_up(select_erased, runs)?) {
+    for (call, erased) in calls.into_iter().zip(change.database.look_up(select_erased, parameters)?) {
         if erased.is_none() {
             retryable.push(call);
         }
@@ -143,9 +144,11 @@ fn reopened(call: &CallRow) -> CallRow {
         state: if is_in_chain { State::Blocked } else { State::Waiting },
         callback: if has_callback { CallbackState::Pending } else { CallbackState::None },
         attempt: call.attempt + 1,
+        // The call is due at once.
         due_at: 0,
-        task: 0,
         tries: 0,
+        // Below, 0 means none: no sending task, no result, no due callback, and no batch to merge into.
+        task: 0,
         finished_at: 0,
         expires_at: 0,
         result_bytes: 0,

@@ -3,6 +3,8 @@
 //! A client is deterministic. It depends only on the replies, its own random stream and the time that is
 //! passed in. [`Client::wake`] runs the tasks that are due, and returns the messages for the simulation to send. Replies and
 //! timeouts schedule further tasks: after a grant, for example, a renewal, a vendor call or a release.
+//!
+//! Some clients are workers of a *fleet*: they all call one simulated vendor account, and report its responses.
 
 mod replies;
 mod requests;
@@ -310,6 +312,7 @@ impl Client {
         let pause_ms_min = if self.job.is_some() { self.behaviour.request_interval_ms } else { 1 };
         let pause = self.random.between(pause_ms_min, 2 * self.behaviour.request_interval_ms);
         self.schedule(context.now + Nanos::from_millis(pause), Task::Request);
+        // `is_quiet` is the simulation's order to stop. Silence is a fault of this worker, which also stops its heartbeats.
         let is_silent = self.process.as_ref().is_some_and(|process| context.now < process.silent_until);
         if !context.is_quiet && !is_silent {
             let pending = self.draw_request(context);

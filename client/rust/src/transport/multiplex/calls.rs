@@ -102,6 +102,7 @@ impl Calls {
         table.last_id += 1;
         let id = table.last_id;
         let (reply, answer) = oneshot::channel();
+        // The node rejects a timeout of zero.
         let timeout = Some(to_wire(timeout.max(Duration::from_nanos(1))));
         table.unsent.insert(id, Box::new(v1::StreamCall { id, call: call.take(), timeout }));
         table.open.insert(id, reply);
@@ -274,7 +275,12 @@ impl Drop for StreamedCall {
         }
         let mut table = self.calls.table.lock();
         // The node needs a cancellation only if the call is open and was already sent.
-        if table.open.remove(&self.id).is_some() && table.unsent.remove(&self.id).is_none() {
+        let was_open = table.open.remove(&self.id).is_some();
+        if !was_open {
+            return;
+        }
+        let was_sent = table.unsent.remove(&self.id).is_none();
+        if was_sent {
             table.cancelled.push(self.id);
             self.calls.has_unsent.notify_one();
         }

@@ -63,7 +63,7 @@ pub(super) struct Proxies {
     /// The requests that wait for each proxy's next report.
     requests: BTreeMap<ProxyId, Vec<ProxyRequest>>,
     unresolved: UnresolvedProblems,
-    /// Whether the log version can record problems. If so, `unresolved` includes the problems that earlier leaders have recorded.
+    /// Whether records include problems. `restore_problems` sets this once the log version allows it.
     logs_problems: bool,
 }
 
@@ -106,7 +106,8 @@ impl Proxies {
         for (id, received) in reports {
             let Some(store) = store_for_request(&received.report, request) else { continue };
             let waiting = self.requests.entry(id.clone()).or_default();
-            if waiting.len() < REQUESTS_MAX && asked_stores.insert(store) {
+            if waiting.len() < REQUESTS_MAX && !asked_stores.contains(&store) {
+                asked_stores.insert(store);
                 // A repeated request moves to the end, instead of being delivered twice.
                 waiting.retain(|earlier| earlier != request);
                 waiting.push(request.clone());
@@ -166,7 +167,8 @@ impl Proxies {
             build_record(report.upstreams.iter().map(with_backlog_store), report.stays, problems)
         else {
             // Nothing is left to watch. Remove the record, whether it is in the log or still on its way there.
-            if self.last_seen_at.remove(id).is_some() || watched.contains_key(id) {
+            let was_tracked = self.last_seen_at.remove(id).is_some();
+            if was_tracked || watched.contains_key(id) {
                 self.unwritten_changes.insert(id.clone(), RecordChange::Forget);
             }
             return;
@@ -262,7 +264,7 @@ impl Proxies {
             });
         }
 
-        // Add a report for each watched proxy that has fallen silent.
+        // Add a report for each watched proxy that has fallen silent. Its `period` says for how long.
         let served_backlogs = self.served_backlogs(now);
         for (id, proxy) in watched {
             let Some(last_seen_at) = self.last_seen_at.get(id) else { continue };

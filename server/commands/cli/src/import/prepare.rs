@@ -1,5 +1,8 @@
 //! The steps of `tollgate import` before anything is sent, in their order: read the input, map its rows to requests, adapt those
 //! to the vendor's body format, and compare them with earlier runs to make a plan.
+//!
+//! A run sends its rows to a *target*: a method, a path and an account. Earlier results come from two places. The *listed results*
+//! are in the input's own columns, if it is a results file. The *archive* has the rows that other results files list as sent.
 
 use std::{
     fs::File,
@@ -106,7 +109,7 @@ pub async fn adapt_to_proxy(rows: &mut Rows<'_>) -> Result<Duration, Failure> {
         rows.mapping.put_fields_at(json_pointer);
     }
     rows.mapping.clear_with_null(findings.clears_with_null);
-    // Derive the mapping of version 0.5.0 last, because it depends on the two settings above.
+    // This mapping recognises the rows that Tollgate 0.5.0 has sent. Derive it last, because it depends on the two settings above.
     rows.mapping_of_0_5 = rows.mapping.as_in_0_5();
     rows.team = findings.team;
     findings.keeps_results_seconds.map(Duration::from_secs).ok_or_else(outdated_proxy_error)

@@ -29,7 +29,8 @@ const ATTACHMENT_BYTES_MIN: u64 = 200;
 /// How PNG and JPEG files begin in base64.
 const IMAGE_STARTS: [&[u8]; 2] = [b"iVBORw0KGgo", b"/9j/"];
 
-/// The maximum number of [`Prompt::blocks`]. Only a string of at least `ATTACHMENT_BYTES_MIN` bytes is a block.
+/// The maximum number of [`Prompt::blocks`]. A block is the hash and the length of a string of at least `ATTACHMENT_BYTES_MIN`
+/// bytes, by which the string is recognised in later prompts.
 const BLOCKS_MAX: usize = 1_000;
 
 /// Reads a request body piece by piece, with bounded memory.
@@ -59,7 +60,8 @@ impl BodyFormat {
 }
 
 impl PromptReader {
-    /// A reader for one body.
+    /// A reader for one body. `form` is the `[usage]` table of the vendor's preset, which says where a request has its settings
+    /// and attachments.
     pub fn new(form: Arc<UsageForm>) -> PromptReader {
         let builder = PromptBuilder {
             form,
@@ -251,7 +253,9 @@ impl Visitor for PromptBuilder {
                 if self.attachment.is_some_and(|attachment| attachment.depth > path.len()) {
                     self.end_attachment();
                 }
-                self.media_type.take_if(|stated| stated.depth > path.len());
+                if self.media_type.is_some_and(|stated| stated.depth > path.len()) {
+                    self.media_type = None;
+                }
             }
         }
     }

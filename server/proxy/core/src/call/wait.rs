@@ -3,6 +3,7 @@
 //!
 //! A vendor call is wasted if its caller times out before the response arrives, so the wait also respects the caller's timeout.
 //! That is either announced in a header, or estimated from when the same program has disconnected before (`upstream.hang_ups`).
+//! An estimate is *confirmed* once calls have disconnected at different moments, which one stopped process cannot explain.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

@@ -1,4 +1,6 @@
 //! The proxy's readiness and health checks.
+//!
+//! The proxy is *ready* if it can serve any of its upstreams (the configured vendor APIs), and *healthy* if all of them work.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,7 +53,8 @@ impl Proxy {
     }
 }
 
-/// Describes a working upstream, or returns its problem. `proxy_problem` is a problem of the whole proxy.
+/// Describes a working upstream, or returns its problem. `proxy_problem` is a problem of the whole proxy. It comes from
+/// `Proxy::extension`, the hooks through which a higher crate adds deferred calls.
 pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>) -> Result<String, Refusal> {
     let problem = upstream.definition.problem().or_else(|| upstream.credentials.as_ref()?.problem());
     let problem = problem.or(proxy_problem);

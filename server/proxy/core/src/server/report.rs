@@ -1,4 +1,7 @@
 //! The proxy's periodic work: refreshing its upstreams, and reporting its status to the cluster.
+//!
+//! An *upstream* is a configured vendor API. A *grant* here is an OAuth grant, not a granted permit. `Proxy::extension` has the
+//! hooks through which a higher crate adds deferred calls.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -82,7 +85,8 @@ impl Proxy {
             drop(upstreams);
 
             // A reload starts the next round at once.
-            let _ = timeout(REFRESH_EVERY, self.switched.notified()).await;
+            let reloaded = self.switched.notified();
+            let _ = timeout(REFRESH_EVERY, reloaded).await;
         }
     }
 

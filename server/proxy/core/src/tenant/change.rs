@@ -78,8 +78,8 @@ impl NamedTenant {
     /// Whether the upstream at the path `prefix` serves `resource` for this tenant. An empty prefix stands for any upstream.
     pub fn has(&self, prefix: &str, resource: &str) -> bool {
         self.upstreams.iter().any(|upstream| {
-            (prefix.is_empty() || upstream.prefix == prefix)
-                && upstream.tenant_of(resource) == Some(tenant_name_in(&self.instance))
+            let is_at_prefix = prefix.is_empty() || upstream.prefix == prefix;
+            is_at_prefix && upstream.tenant_of(resource) == Some(tenant_name_in(&self.instance))
         })
     }
 
@@ -160,7 +160,7 @@ impl NamedTenant {
 
         // If no file could be hashed, store the current time instead. The proxy then ignores all files that are older.
         let files_after = ignored_hashes.is_empty().then(wall_time);
-        // Keep ignoring the files from earlier removals too.
+        // Keep ignoring the files from earlier removals too, whose hashes are in `former`.
         ignored_hashes.extend(self.current().secrets.former.clone());
         ignored_hashes.sort();
         ignored_hashes.dedup();
@@ -170,7 +170,11 @@ impl NamedTenant {
     /// Tests the tenant's credentials by getting their OAuth access tokens. Skips upstreams whose calls all share one credential.
     pub async fn test_credentials(&self) -> Result<(), String> {
         let deadline = Instant::now() + TEST_WITHIN;
-        for upstream in self.upstreams.iter().filter(|upstream| upstream.credentials.is_none()) {
+        for upstream in &self.upstreams {
+            let has_shared_credentials = upstream.credentials.is_some();
+            if has_shared_credentials {
+                continue;
+            }
             let credentials = upstream.open_credentials(&self.current())?;
             credentials.refresh(Trigger::Request, deadline).await;
             if let Some(problem) = credentials.problem() {

@@ -1,4 +1,7 @@
 //! Checks that no grant violates a pause, a reduced rate, reduced slots, or the wait that the vendor has stated for a first attempt.
+//!
+//! Violations are reported under the property code `S13`. The checks compare two views of the Raft log: the `CallLog` has the
+//! grants and the vendor's responses, and the `Timeline` has the restrictions. A `Step` is one applied command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -175,7 +178,8 @@ fn usable_slots(defined_slots: u32, timeline: &Timeline, step: &Step) -> u64 {
 
 /// Checks that no call of the affected group is granted during the wait that the vendor requested, as with `Retry-After`.
 ///
-/// The wait ends early at a resume, or when the leader finds that such waits concern only the refused call (`OwnWaits`).
+/// The wait ends early when an operator resumes the resource, or when the leader finds that such waits concern only the
+/// refused call (`OwnWaits`).
 fn check_requested_wait(refusal: &Response, log: &CallLog, timeline: &Timeline, verdict: &mut Verdict) {
     let Some(wait) = refusal.wait() else { return };
     let paused_calls = refusal.paused_calls();

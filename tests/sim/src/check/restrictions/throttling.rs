@@ -20,8 +20,10 @@ use crate::{
 ///
 /// The time is zero if the leader chose the permit during throttling, even if it had already proposed to end the throttling.
 pub(in crate::check) fn time_since_throttling(history: &History) -> BTreeMap<PermitId, Nanos> {
+    // Only runs with a simulated vendor have an account.
     let Some((resource, _)) = &history.account else { return BTreeMap::new() };
     let log = CallLog::from_history(history, resource);
+    // Discard the verdict, because the `restrictions` checker builds the same timeline and reports its violations.
     let mut pauses_and_rates =
         Timeline::from_history(history, resource, &mut Verdict::default()).restrictions;
     pauses_and_rates.retain(|candidate| {
@@ -54,6 +56,7 @@ fn ends_of_earlier_restrictions(
     {
         let mut until = restriction.restrict.until;
         // A replacement ends the restriction only if the leader had applied it when it chose the permit.
+        // Without a replacement, `replaced_at` is `NEVER`, which lies after every index.
         if restriction.replaced_at.index <= applied {
             until = until.min(stamps[&restriction.replaced_at.index]);
         }

@@ -1,4 +1,6 @@
-//! Checks from the clients' replies that a permit has ended once its slot has a new holder (S6).
+//! Checks from the clients' replies that a permit has ended once its slot has a new holder.
+//!
+//! A slot's *generation* increases with each new holder. Violations are reported under the property code `S6`.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +91,8 @@ impl<'a> SlotHolders<'a> {
     }
 }
 
-/// The slots of a grant, with their generations, at limits whose slots are held from the grant on.
+/// The slots of a grant, with their generations. Skips shadow limits, which are not enforced, and limits that count a slot only
+/// after a delay.
 fn slots_of<'a>(
     resource: &'a Resource,
     target: &Target<'a>,

@@ -1,6 +1,9 @@
 //! Chooses which of several resources grants a request: the first in the caller's order that can do so now.
 //!
 //! The *alternatives* are numbered: 0 is the request's main resource, and its fallback resources begin at 1.
+//!
+//! For each resource, `choose_key` looks for an API key whose limits have room. The result is a `Plan`: the resource, key and
+//! amounts that the grant will debit.
 
 use std::ops::RangeInclusive;
 

@@ -23,16 +23,22 @@ pub fn rules<'i>(reader: &mut Reader<'i>, root: &mut Section<'_, 'i>) -> Vec<Mer
 
 fn read_rule<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) -> Option<MergeRule> {
     reader.require(&section, &["method", "path", "into", "results"]);
+
+    // Which single calls can be merged. If `fields` is empty, their bodies may have any fields.
     let method = reader.text::<KnownMethod>(&mut section, "method");
     let paths = reader.one_or_more(&mut section, "path");
     let only_if = condition(reader, &mut section);
     let allowed_fields = reader.one_or_more(&mut section, "fields");
+
+    // How the batch call is built. Each single call becomes one record in its body.
     let into = reader.section(&mut section, "into").and_then(|table| read_target(reader, table));
     let added_fields = reader
         .sections(&mut section, "add")
         .into_iter()
         .filter_map(|table| read_addition(reader, table))
         .collect();
+
+    // How the response is read. `rejects_all` lists the statuses with which the vendor has written no record.
     let keys = reader
         .sections(&mut section, "key")
         .into_iter()
