@@ -1,8 +1,8 @@
-//! Checks S13 for the entries before [`LogVersion::CONTROLLER_RESTRICTS`], where the limiter itself lowers a concurrency
+//! Checks the log entries before [`LogVersion::CONTROLLER_RESTRICTS`], where the limiter itself lowers a concurrency
 //! limit if the vendor refuses calls. Lowering it takes at least three refusals. The new limit must be at least the smallest
 //! number of other calls that were in flight at a refusal, because the vendor had accepted those calls.
 //!
-//! `docs/reference/guarantees.md` defines S13.
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`: a vendor's feedback restricts calls only with evidence.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ const REFUSALS_MIN: usize = 3;
 
 /// Checks the history for the properties that this module describes.
 pub fn check(history: &History, verdict: &mut Verdict) {
-    let Some((name, _)) = &history.account else { return };
-    let resource = first_definition(history, name);
+    let Some((account_resource, _)) = &history.account else { return };
+    let resource = first_definition(history, account_resource);
     let Some((_, concurrency)) = resource.and_then(only_concurrency_limit) else { return };
     let mut checker = SlotChecker::new(u64::from(concurrency.slots));
     for step in steps(history).take_while(|step| step.log_version < LogVersion::CONTROLLER_RESTRICTS) {
@@ -32,7 +32,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
         if let Some(permit) = step.ended_permit() {
             checker.end_call(permit);
         }
-        if let Some(grant) = step.new_grant_for(name) {
+        if let Some(grant) = step.new_grant_for(account_resource) {
             checker.begin_call(grant, step.now.cluster);
             checker.check_grant(grant, &step, verdict);
         }

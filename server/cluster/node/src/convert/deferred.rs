@@ -1,5 +1,6 @@
 //! Converts the messages about deferred calls: vendor calls that a proxy stores and sends later. A dead letter is a deferred call
-//! that the proxy has given up on. An import is a group of deferred calls whose consumer name starts with `import/`.
+//! that the proxy has given up on. It is `unknown` if the vendor may have performed it, and otherwise `failed`.
+//! An import is a group of deferred calls whose consumer name starts with `import/`.
 //!
 //! Proxies describe these calls in their status reports. An operator can retry dead letters, or pause, resume or cancel an
 //! import. The cluster passes such a request to a proxy in the response to the proxy's next report.
@@ -33,7 +34,7 @@ pub fn calls(fields: &mut Fields, wire: &v1::DeferredCalls) -> DeferredCalls {
         failing_callbacks: wire.failing_callbacks,
         store_used_percent: wire.store_used_percent.min(100),
         waiting: wire.waiting,
-        paused: (wire.paused > 0).then_some(wire.paused),
+        paused: if wire.paused == 0 { None } else { Some(wire.paused) },
         finished: wire.finished,
         oldest_age: fields.span_or("oldest_age", wire.oldest_age, Nanos::ZERO),
         ends_in: parse_ends_in(fields, wire.ends_in),

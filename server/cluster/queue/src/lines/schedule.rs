@@ -3,6 +3,9 @@
 //!
 //! A wait line holds the requests that one limit or other obstacle blocks. A budget is a group of consumers with its own share of
 //! a limit. A key is one of the resource's vendor API keys, and an empty key stands for any key.
+//!
+//! A request is identified by its `arrival`. One request may hold a *reservation*: a place in several lines at once. If another
+//! request overtakes it, the reservation is weakened, and blocks only lower priorities.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -13,7 +16,7 @@ use crate::QueueTime;
 
 impl Lines {
     /// Records that the next request of a wait line cannot be granted yet. It is checked again after the duration `frees_in`,
-    /// when its limit or other obstacle clears, or earlier if something changes.
+    /// when its limit or other obstacle clears, or earlier if something changes. `None` means that this time is unknown.
     pub fn mark_blocked(&mut self, line: &Line, frees_in: Option<Nanos>) {
         let next = self.next(line).map(|next| next.arrival);
         let Some(state) = self.lines.get_mut(line) else { return };
@@ -85,7 +88,7 @@ impl Lines {
     fn set_ageing_timer(&mut self, line: &Line) {
         let Some(state) = self.lines.get(line) else { return };
         let Some(oldest_arrived_at) = state.queue.next_arrival_to_age(self.aged_cutoff) else { return };
-        // The cutoff moves with the clock, so it reaches the arrival time after this long.
+        // Requests that arrived by `aged_cutoff` have waited for the `ageing` time. The cutoff moves with the clock.
         let ages_in =
             Nanos(u64::try_from(oldest_arrived_at.0.saturating_sub(self.aged_cutoff.0)).unwrap_or(0));
         let ages_at = self.now.stamp.after(ages_in).cluster;
@@ -172,6 +175,7 @@ fn any_key_line_of(line: &Line) -> Option<Line> {
 /// Whether two lines are equal apart from their budgets.
 fn have_same_obstacle(line: &Line, other: &Line) -> bool {
     match (line, other) {
+        // A gate is a pause, an inactive key, or a budget outside its scheduled hours.
         (Line::Gate { key, .. }, Line::Gate { key: other_key, .. }) => key == other_key,
         (
             Line::Limit { limit, scope_value, .. },

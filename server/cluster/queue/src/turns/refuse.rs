@@ -1,4 +1,6 @@
 //! Ends the wait of requests that get no permit, for example because they have timed out, and builds their responses.
+//!
+//! A *round* is one pass over the queue. It collects the responses in `turns`, and may check only a bounded number of requests.
 
 use tollgate_limiter::{CommandOutcome, CommandResult, Denial, Line, Nanos, ResourceName};
 
@@ -56,10 +58,12 @@ impl<C> WaitingQueue<C> {
         }
 
         // Only other waiters block the request. Name the resource whose line is checked again first.
+        // `alternative` is 0 for the request's own resource, and counts its fallback resources from 1. At each resource, the
+        // request belongs to a flow (a group of similar requests), which waits in the line of the obstacle that blocks it.
         let mut soonest: Option<Denial> = None;
         for (alternative, flow) in acquire.choices().zip(&queued.flows) {
-            let Some(choice) = acquire.choice(alternative) else { continue };
-            let Some(resource_queue) = self.resource_queues.get(&choice.resource) else { continue };
+            let Some(request) = acquire.choice(alternative) else { continue };
+            let Some(resource_queue) = self.resource_queues.get(&request.resource) else { continue };
             let line = resource_queue.line_of(*flow);
             let due_in = resource_queue.next_check_in(*flow);
             let denial = Denial { alternative, ..others_wait(line, due_in) };

@@ -1,5 +1,7 @@
 //! Decides when the leader proposes a log entry, passes the entry to Raft, and handles an entry that Raft drops.
 //! [`super::packing`] chooses the entry's commands.
+//!
+//! Each entry carries `wall_at_most`, an upper bound on the wall time, from which the length of a later outage is measured.
 
 use tollgate_limiter::{Command, Founding, LogVersion, Stamp, WallTime};
 use tollgate_queue::QueueTime;
@@ -40,6 +42,7 @@ impl<C> Replica<C> {
         if self.leadership.is_none() {
             return;
         }
+        // `None` while the leader cannot timestamp entries.
         let wall_at_most = self.resume_clock(now);
         let stamp = self.stamp(now);
         let must_postpone = self.is_log_busy() || self.is_transferring_leadership();
@@ -48,11 +51,13 @@ impl<C> Replica<C> {
         // The waiting queue and the audit log read no clock, so update their time even if nothing is proposed.
         leadership.waiters.queue.set_now(queue_time);
         leadership.attribution.now = stamp.wall;
+        // A leader is established once it has applied the first entry of its term.
         if !leadership.is_established || !leadership.has_work(now) {
             return;
         }
 
         if !must_postpone && let Some(wall_at_most) = wall_at_most {
+            // Grants that a token bucket allowed since the last entry go first, with earlier timestamps, to use its full rate.
             self.propose_backdated_grants(queue_time, wall_at_most);
             let draft = self.build_entry(queue_time);
             self.propose_entry(draft, queue_time, wall_at_most);
@@ -151,6 +156,7 @@ impl<C> Replica<C> {
         let mut own_commands = Vec::new();
         for (command, call) in entry.commands.into_iter().zip(calls) {
             match (command, call) {
+                // The leader's own commands have no client call.
                 (command, None) => own_commands.push(command),
                 (Command::Acquire(acquire) | Command::AcquireFrom { acquire, .. }, Some(call))
                     if call.has_wait_left(queue_time.monotonic) =>

@@ -5,7 +5,8 @@
 //! writes entries with the highest common version. After the first such entry, nodes that support only lower versions cannot take
 //! part, and a downgrade is not possible.
 //!
-//! The log version determines how entries are encoded and applied.
+//! The log version determines how entries are encoded and applied. An announcement enters the log as a `Registration`, which
+//! also holds the member's *incarnation*: the random number that identifies its data directory.
 
 use raft::eraftpb::{Entry, EntryType};
 use tollgate_limiter::LogVersion;
@@ -82,6 +83,7 @@ impl<C> Replica<C> {
         // Wait until no proposal is pending, because a pending log entry may already record the new versions.
         if leadership.is_idle() && leadership.registrations.is_empty() {
             leadership.needs_entry |= can_upgrade;
+            // No caller waits for a reply to these registrations.
             leadership
                 .registrations
                 .extend(new_announcements.into_iter().map(|registration| (registration, None)));

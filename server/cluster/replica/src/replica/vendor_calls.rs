@@ -1,4 +1,7 @@
 //! Extracts the outcomes of vendor calls from applied log entries, for the metrics and the recent failures.
+//!
+//! A client states an outcome when it releases a permit, or in a separate report. A release does not name its resource, so that
+//! is looked up in `self.releases`, the cache of recently released permits.
 
 use tollgate_limiter::{Command, CommandOutcome, CommandResult, FailureCause};
 
@@ -18,6 +21,7 @@ impl<C> Replica<C> {
                 given_back += 1;
             }
             if let Some(call) = self.ended_call(command, result) {
+                // Add the duration of the call to the statistics on how long the vendor takes.
                 self.delays.record_call(&call);
                 ended.push(call);
             }
@@ -51,6 +55,7 @@ impl<C> Replica<C> {
                 _ => {}
             }
         }
+        // The limiter lists the changes that this entry made to the statistics of vendor calls.
         self.failures.record(now, self.machine.limiter().call_changes());
     }
 

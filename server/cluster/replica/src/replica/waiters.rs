@@ -3,6 +3,9 @@
 //! This file wraps the waiting queue, and decides when the leader checks it. A check yields *turns*: requests that leave the
 //! queue, either to be granted or with a final result such as a timeout.
 //!
+//! `InFlight` holds the commands that are not applied yet. If a resource has such commands, the queue checks its requests against
+//! a *predicted state*: a copy of the resource with those commands applied.
+//!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::{
@@ -23,6 +26,9 @@ use super::{
 /// The minimum time between two timer-driven checks of whether waiting requests can be granted. An event, such as a release,
 /// triggers a check at once.
 const CHECK_INTERVAL: Nanos = Nanos::from_millis(1);
+
+/// A wake-up time that is always due.
+const AT_ONCE: Nanos = Nanos::ZERO;
 
 /// How long a new leader waits for clients to resend the requests that were in the previous leader's queue.
 pub(super) const RESEND_GRACE_PERIOD: Nanos = Nanos::from_millis(200);
@@ -221,13 +227,14 @@ impl<C> Waiters<C> {
     /// The callers of all requests that are in the queue, or are held as retries.
     pub fn into_callers(self) -> impl Iterator<Item = C> {
         let retries = self.retries.into_iter().map(|retry| retry.call.caller);
-        retries.chain(self.queue.into_waiters().map(|waiter| waiter.caller.caller))
+        let queued_calls = self.queue.into_waiters().map(|waiter| waiter.caller);
+        retries.chain(queued_calls.map(|call| call.caller))
     }
 
     /// Returns when the queue must next be checked, if no event triggers a check earlier.
     pub fn next_wake(&self) -> Option<Nanos> {
         if self.must_check_at_once {
-            return Some(Nanos::ZERO);
+            return Some(AT_ONCE);
         }
         let wake = self.queue.next_wake().map(|wake| wake.max(self.checked_at + CHECK_INTERVAL));
         // A new leader pauses some grants for a short grace period. Also wake when that period ends, because no event signals its

@@ -8,14 +8,16 @@ use tollgate_model::{
 };
 use tollgate_proto::v1;
 
-use super::fields::{Fields, read_each};
+use super::fields::{Fields, or_default, read_each};
 use crate::text::visible;
 
 pub(super) const WEEKDAYS: &str = "WEEKDAY_MONDAY to WEEKDAY_SUNDAY";
 const END_OF_DAY: &str = "24:00";
 const MINUTES_PER_DAY: u16 = 24 * 60;
+const WEIGHT_DEFAULT: u32 = 1;
+const CEILING_PERCENT_DEFAULT: u32 = 100;
 
-/// Reads a budget.
+/// Reads a budget. If `unbudgeted` is set, it covers all consumers that match no other budget.
 pub fn budget(fields: &mut Fields, path: &str, wire: v1::Budget) -> Option<Budget> {
     let path_of = |field: &str| format!("{path}.{field}");
     let name = fields.name(&path_of("name"), BudgetName::new(&visible(&wire.name)));
@@ -30,7 +32,7 @@ pub fn budget(fields: &mut Fields, path: &str, wire: v1::Budget) -> Option<Budge
         name: name?,
         consumers: consumers?,
         unbudgeted: wire.unbudgeted,
-        weight: if wire.weight == 0 { 1 } else { wire.weight },
+        weight: or_default(wire.weight, WEIGHT_DEFAULT),
         shares: shares?,
         // The schedule is optional, but an invalid one makes the budget invalid.
         schedule: match schedule {
@@ -44,7 +46,7 @@ fn share(fields: &mut Fields, path: &str, wire: v1::BudgetShare) -> Option<Budge
     Some(BudgetShare {
         limit: fields.name(&format!("{path}.limit"), LimitName::new(&visible(&wire.limit)))?,
         reserve_percent: wire.reserve_percent,
-        ceiling_percent: wire.ceiling_percent.unwrap_or(100),
+        ceiling_percent: wire.ceiling_percent.unwrap_or(CEILING_PERCENT_DEFAULT),
     })
 }
 
@@ -110,7 +112,7 @@ fn parse_two_digits(text: &str) -> Option<u16> {
 /// Reads how requests wait, with the defaults that `resource.proto` states.
 pub fn queueing(fields: &mut Fields, wire: &v1::Resource) -> Queueing {
     let default = Queueing::default();
-    let max_waiters = if wire.max_waiters == 0 { default.max_waiters } else { wire.max_waiters };
+    let max_waiters = or_default(wire.max_waiters, default.max_waiters);
     let max_waiters_per_consumer = match wire.max_waiters_per_consumer {
         0 => waiters_per_consumer(max_waiters),
         given => given,

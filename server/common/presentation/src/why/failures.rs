@@ -14,6 +14,7 @@ const PROXIES_NAMED_MAX: usize = 3;
 /// Whether and why callers of a resource fail.
 pub struct Failures {
     pub is_failing: bool,
+    /// The number of calls that failed recently.
     pub calls: u64,
     pub sentences: Vec<String>,
 }
@@ -44,6 +45,7 @@ pub fn failures(usage: &GetResourceUsageResponse, state: State) -> Failures {
             .insert(insert_at, format!("{} failed.", pluralize(in_circuits, "recent call", "recent calls")));
     }
 
+    // `rejected_calls` failed because of the credential, its permissions or the account's credit.
     // Discount credential rejections once a later call has succeeded. Other errors still count, as they may be intermittent.
     let outdated_rejections = if usage.served_since_failure { usage.rejected_calls } else { 0 };
     let calls_fail = reported > outdated_rejections || in_circuits > 0;
@@ -58,7 +60,11 @@ fn problems_to_mention(usage: &GetResourceUsageResponse, state: State) -> Vec<&P
         problems.retain(|proxy| !has_problem(proxy, Reason::Stalled));
     }
     // Proxies whose calls fail come first, then failing tenants, and then proxies that are gone.
-    problems.sort_by_key(|proxy| (has_problem(proxy, Reason::Gone), has_problem(proxy, Reason::TenantsFail)));
+    problems.sort_by_key(|proxy| match Reason::from_code(&proxy.problem) {
+        Some(Reason::Gone) => 2,
+        Some(Reason::TenantsFail) => 1,
+        _ => 0,
+    });
     // Mention failing tenants only once, because proxies that share a store report the same tenants.
     problems.dedup_by(|one, other| {
         has_problem(one, Reason::TenantsFail) && has_problem(other, Reason::TenantsFail)

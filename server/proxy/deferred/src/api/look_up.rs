@@ -40,6 +40,7 @@ impl Api<'_> {
             answer.stuck = stuck[index].map(|id| id.to_string());
             let can_join_batch = call.batch.is_some();
             if can_join_batch {
+                // `demand` is JSON with the cost of a request, and the most calls that it can hold.
                 answer.batch_size = Some(Demand::from_text(&call.demand).batch_size() as u64);
             }
             answers.push(answer);
@@ -96,8 +97,10 @@ impl Api<'_> {
                 && stuck_lines.contains_key(&earlier.line)
             {
                 stuck.push(Some(earlier.id));
-            } else if let Some(ahead) =
-                call.chain.and_then(|chain| calls_ahead_by_chain.get_mut(&chain)?.next())
+                continue;
+            }
+            let call_ahead = call.chain.and_then(|chain| calls_ahead_by_chain.get_mut(&chain)?.next());
+            if let Some(ahead) = call_ahead
                 && stuck_lines.get(&ahead.line).is_some_and(|line| line.consumer == call.labels.consumer)
             {
                 stuck.push(Some(ahead.id));

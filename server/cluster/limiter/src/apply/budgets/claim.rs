@@ -9,6 +9,7 @@
 //!
 //! A budget's `Share` has two counters: `used` counts against its ceiling, and `reserve_used` against its reserve. Amounts are
 //! compared in *parts*: tiny fractions of a token for a token bucket, and whole units for all other limits.
+//! A ceiling or a reserve is a `LimitKind`: the limit's parameters, scaled down to the budget's percentage.
 //!
 //! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
@@ -33,6 +34,7 @@ pub(crate) struct Claim<'a> {
     limit: &'a LimitState,
     /// The parameters of the whole limit.
     params: CounterParams<'a>,
+    /// The requested amount. Its `scope_value` is the API key, consumer or subject whose counters are checked.
     demand: &'a Demand,
     /// The share of the consumer's own budget, if that budget has a share of this limit.
     own_share: Option<&'a Share>,
@@ -310,6 +312,7 @@ impl<'a> Claim<'a> {
                     Some(whole) => whole.parts_left(self.params, time),
                     None => RateCounter::fresh(self.params, time).parts_left(self.params, time),
                 };
+                // Convert to the parts in which budgets count, which are 100 times finer for a token bucket.
                 left * share_parts(self.params.kind)
             }
         }
@@ -331,6 +334,7 @@ impl<'a> Claim<'a> {
         self.resource.budgets.iter().find(|budget| budget.name == share.budget)
     }
 
+    /// The rate counter of the whole limit. `None` for a concurrency limit, or if no counter is stored for the scope value.
     fn limit_counter(&self) -> Option<&'a RateCounter> {
         match &self.limit.counters {
             Counters::Rate(counters) => {

@@ -37,13 +37,14 @@ impl Limiter {
         // Extend everything that ends with the lease: the slots, a circuit breaker's test call, and the lock that keeps
         // identical requests (those with the same coalesce key) from repeating the call.
         let resource = permit.resource.clone();
-        let holds = permit.holds.clone();
+        let held_slots = permit.holds.clone();
         let key = permit.key.clone();
         let granted_at = permit.granted_at;
         let coalesce_key = permit.coalesce_key.clone();
+        // The slots and the lock can outlast the lease, because the call may still be running at the vendor.
         let kept_after_lease = permit.reclaimed_at().since(permit.ends_at);
         if let Some(state) = self.resources.get_mut(&resource) {
-            for hold in &holds {
+            for hold in &held_slots {
                 state.change_slots(hold, |slots, index| {
                     slots.set_reclaim_at(index, renew.permit, ends_at + hold.kept_for);
                 });
@@ -84,11 +85,14 @@ fn lease_duration(
     }
     let limit_indexes = permit.holds.iter().filter_map(|hold| state.position(hold.limit));
     let enforced = limit_indexes.map(|index| &state.effective.limits[index]).filter(|limit| !limit.shadow);
-    let mut shortest_default = None;
+    let mut shortest_default: Option<Nanos> = None;
     for limit in enforced {
         request::check_lease(limit, requested)?;
-        let limit_default = limit.kind.concurrency().map(|concurrency| concurrency.lease_default);
-        shortest_default = shortest_default.into_iter().chain(limit_default).min();
+        if let Some(concurrency) = limit.kind.concurrency()
+            && shortest_default.is_none_or(|shortest| concurrency.lease_default < shortest)
+        {
+            shortest_default = Some(concurrency.lease_default);
+        }
     }
     if permit.coalesce_key.is_some() && permit.holds.is_empty() {
         shortest_default = Some(COALESCED_LEASE_DEFAULT);

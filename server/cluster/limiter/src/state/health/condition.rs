@@ -2,7 +2,8 @@
 //! temporarily reduced rate at which permits are granted).
 //!
 //! A *refusal* is a throttling response, such as a 429. A *ramp* is a pace that rises to the full rate after a pause or an
-//! outage. Rates are in millionths of a cost unit per second.
+//! outage. Rates are in millionths of a cost unit per second. `Rates` holds the inputs for a pace: the resource's feedback
+//! rules, and the rate that its limits allow.
 //!
 //! Before log version 6, the limiter itself lowered the rate after refusals. The fields for that remain, for `replay.rs` and
 //! `legacy/`. From version 6 on, rates are lowered through `restrictions.rs` instead.
@@ -164,8 +165,8 @@ impl Condition {
         let lasts = ramp_duration(pause, rates.rules, rates.version);
         self.pace = match self.full_rate(rates, now) {
             Some(full) if !lasts.is_zero() => {
-                let from = share(full, rates.rules.ramp_from_percent);
-                Some(Pace::rising(begins_at, from, full, lasts).because(cause))
+                let starting_rate = share(full, rates.rules.ramp_from_percent);
+                Some(Pace::rising(begins_at, starting_rate, full, lasts).because(cause))
             }
             _ => None,
         };
@@ -174,6 +175,7 @@ impl Condition {
     /// The highest sustained rate that the limits allow, or the recent throughput if that is higher. `None` if neither is known,
     /// so that there is no rate to slow down from.
     pub(super) fn full_rate(&self, rates: Rates, now: ClusterTime) -> Option<u64> {
+        // `None` is less than any `Some`, so each `max` ignores an unknown rate.
         let measured = Some(self.throughput.rate(now));
         let highest = rates.by_limits.max(measured).filter(|rate| *rate > 0);
         // A pace itself lowers the throughput, so do not fall below the rate to which it was going to return.

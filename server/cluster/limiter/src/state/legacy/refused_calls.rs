@@ -1,6 +1,9 @@
 //! Vendor refusals that apply to only some calls of a key, such as those of one operation, consumer or subject. These calls
 //! pause, and then resume at their own reduced rate. All other calls continue.
 //!
+//! Such a group of calls is a *scope*, and its reduced rate is a *pace*. `last_granted` is the newest permit so far: it tells
+//! the calls that were granted before a slowdown or a resume from later calls.
+//!
 //! Only the replay of log versions before 6 uses this table. `health/restrictions.rs` has replaced it.
 
 use minicbor::{Decode, Encode};
@@ -337,6 +340,7 @@ impl RefusedScope {
             // Calls outside the group are not delayed.
             RefusalWait::Unstated if !self.is_inferred => pause.or(Some(PAUSE_MIN)),
             RefusalWait::Unstated => pause,
+            // The limit that the vendor named already blocks the calls.
             RefusalWait::ByLimit => None,
         }
     }
@@ -351,18 +355,19 @@ impl RefusedScope {
     ) -> Option<Nanos> {
         let is_repeated =
             self.condition.refused.is_some_and(|last| now.since(last) < rates.rules.pace_recovery);
-        let counts = self.condition.halve(
+        // A refusal does not count if its permit was granted before the last refusal that counted.
+        let is_counted = self.condition.halve(
             rates,
             refusal.permit,
             refusal.wait != RefusalWait::Unstated,
             (last_granted, now),
         );
-        if counts {
+        if is_counted {
             self.in_row = if is_repeated { self.in_row.saturating_add(1) } else { 1 };
         }
         match refusal.wait {
             RefusalWait::Stated(wait) => Some(wait),
-            RefusalWait::Unstated => counts.then(|| exponential_wait(self.in_row)),
+            RefusalWait::Unstated => is_counted.then(|| exponential_wait(self.in_row)),
             RefusalWait::ByLimit => None,
         }
     }

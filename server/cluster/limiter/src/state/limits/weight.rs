@@ -15,6 +15,9 @@ const COUNTER_OVERHEAD_BYTES: u64 = 512;
 /// The maximum memory that a token bucket needs to track how much of each past debit is refundable. See `counter/dips.rs`.
 const REFUND_HISTORY_BYTES: u64 = 2 << 10;
 
+/// The size of one sub-bucket: a short interval of a sliding window, with the amount granted in it.
+const SUB_BUCKET_BYTES: u64 = 16;
+
 /// The memory that a resource's counters use, and the team whose memory quota it counts against.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CounterMemory {
@@ -27,9 +30,9 @@ fn counter_bytes(kind: &LimitKind) -> u64 {
     match kind {
         LimitKind::TokenBucket(_) => COUNTER_OVERHEAD_BYTES + REFUND_HISTORY_BYTES,
         LimitKind::SlidingWindow(window) => {
-            // Allow for more sub-buckets than one period has, at 16 bytes each, in a buffer that grows by doubling.
+            // `counter/sliding_window.rs` derives this bound. The buffer grows by doubling.
             let sub_buckets = u64::from(window.resolution) * 3 / 2 + 2;
-            COUNTER_OVERHEAD_BYTES + 16 * sub_buckets.next_power_of_two()
+            COUNTER_OVERHEAD_BYTES + SUB_BUCKET_BYTES * sub_buckets.next_power_of_two()
         }
         _ => COUNTER_OVERHEAD_BYTES,
     }
@@ -54,6 +57,7 @@ impl ResourceState {
         budget: Option<&Budget>,
     ) -> bool {
         let LimitState { counters, shares, by_consumer, .. } = &self.limits[limit_index];
+        // A budget is a group of consumers. Its share of the limit has counters of its own.
         let share = budget.and_then(|budget| shares.iter().find(|share| share.budget == budget.name));
         let share_lacks_counter = share.is_some_and(|share| !share.used.contains(scope_value));
         if !counters.contains(scope_value) || share_lacks_counter {

@@ -54,25 +54,30 @@ impl ResourceState {
             counter_params_of(new, new_limit),
             now,
         );
-        let from = divided_limit(old, old_limit, &state.counters);
-        let to = divided_limit(new, new_limit, &counters);
+
+        // A share is the part of the limit that one budget (a group of consumers) may use. Its counters follow the windows of
+        // the whole limit, so converting them needs the whole limit with its counters.
+        let old_whole = divided_limit(old, old_limit, &state.counters);
+        let new_whole = divided_limit(new, new_limit, &counters);
 
         let mut shares = Vec::new();
         for (budget, share) in new.shares_of(new_limit) {
             shares.push(match state.shares.iter().find(|old_share| old_share.budget == budget.name) {
-                Some(old_share) => old_share.carry_over(share, &from, &to, now),
-                None => Share::fresh(ShareId(self.next_id()), budget, share, &to, now),
+                Some(old_share) => old_share.carry_over(share, &old_whole, &new_whole, now),
+                None => Share::fresh(ShareId(self.next_id()), budget, share, &new_whole, now),
             });
         }
+
+        // Each consumer's use is tracked only if the resource has budgets.
         let by_consumer = if new.budgets.is_empty() {
             LazyDefault::default()
         } else {
             // Convert from the new capacity, or the tokens added to a larger bucket would count as each consumer's use.
             let old_with_new_capacity = old_limit.kind.with_capacity_of(&new_limit.kind);
-            LazyDefault::new(from.carry_over(
+            LazyDefault::new(old_whole.carry_over(
                 &state.by_consumer,
                 &old_with_new_capacity,
-                &to,
+                &new_whole,
                 &new_limit.kind,
                 now,
             ))

@@ -2,6 +2,9 @@
 //!
 //! A permit with a lease ends when the lease expires. Any other permit is kept for the resource's `settle_within`, so that its
 //! release can correct the cost.
+//!
+//! A `Demand` is the amount that the request needs from one limit. A *shadow* limit is counted but not enforced, so its slots
+//! expire like a lease although the client gets no lease.
 
 use crate::{
     apply::acquiring::request::Demand,
@@ -20,6 +23,7 @@ pub(super) struct NewPermit {
     pub leased: bool,
     /// The duration of the lease. A permit that holds slots only in shadow limits has this duration too, but is not `leased`.
     pub lease: Option<Nanos>,
+    /// Equal to `granted_at` if `lease` is `None`.
     pub lease_end: ClusterTime,
     ends_at: ClusterTime,
     /// Whether the permit gets a record. If not, `debits` stays empty.
@@ -73,6 +77,9 @@ impl NewPermit {
         coalesce_key: Option<CoalesceKey>,
         log_version: LogVersion,
     ) -> Permit {
+        // The keys differ if the request named none, so that the limiter chose one.
+        let records_key_choice = log_version >= LogVersion::REJECTED_KEYS_LEAVE_ROTATION;
+        let chose_key = records_key_choice && acquire.key != *key;
         Permit {
             // Share the definition's copy of the name, so that the request's copy can be freed.
             resource: resource.name.clone(),
@@ -91,7 +98,7 @@ impl NewPermit {
             reported: false,
             team: acquire.team,
             endpoint: acquire.endpoint.clone(),
-            chose_key: log_version >= LogVersion::REJECTED_KEYS_LEAVE_ROTATION && acquire.key != *key,
+            chose_key,
             call_id: None,
             is_unanswered: false,
             silent_since: None,
@@ -105,9 +112,10 @@ pub(super) fn needs_lease(resource: &Resource, acquire: &Acquire, demands: &[Dem
 }
 
 /// The duration of a new permit's lease: `requested` if it is set, or else the smallest default among the concurrency limits that
-/// apply. Shadow limits (counted but not enforced) are considered only if no enforced concurrency limit applies. The lease is
+/// apply. Shadow limits are considered only if no enforced concurrency limit applies. The lease is
 /// then capped at their maximum.
 fn lease_duration(resource: &Resource, demands: &[Demand], requested: Option<Nanos>) -> Option<Nanos> {
+    // A full shadow limit does not stop the grant, but gives the permit no slot.
     let held = demands.iter().filter(|demand| demand.fits);
     let concurrency = |demand: &Demand| resource.limits[demand.limit].kind.concurrency();
     let enforced = held.clone().filter(|demand| demand.is_enforced_slot(resource)).filter_map(concurrency);
