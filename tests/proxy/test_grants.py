@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -205,14 +206,22 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
         answer = connect(proxies[number % len(proxies)], tenants[number], {"refresh_token": ask(f"/authorize/{tenants[number]}")})
         return json.loads(answer.body).get("state")
 
-    def reaches_its_account(place, tenant):
-        def attempt():
-            try:
-                return account(proxies[place], tenant) == tenant
-            except OSError:
-                return False
+    is_calm = threading.Event()
+    rig.callback(is_calm.set)
+    rig.callback(rig.threads.shutdown, wait=False, cancel_futures=True)
 
-        return eventually(attempt)
+    def reach_account(place, tenant):
+        """Calls throughout a disturbance, however long PostgreSQL takes for it. The timeout begins at its end."""
+        answers = []
+
+        def attempt():
+            answers.append(account(proxies[place], tenant))
+            return answers[-1] == tenant
+
+        while not is_calm.is_set():
+            if eventually(attempt, patience_s=1):
+                return
+        assert eventually(attempt), (tenant, answers[-3:], listed(proxies[place])[tenant], ask("/report"))
 
     def move_from_sqlite():
         """The new proxies have other state directories, so they know only the grants that the command has moved."""
@@ -230,7 +239,7 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
 
     def switch_over():
         primary.stop()
-        standby.run("psql", standby.url(), "--command=SELECT pg_promote()")
+        assert standby.run("psql", standby.url(), "-At", "--command=SELECT pg_promote(true, 600)") == "t\n"
 
     def drill(dump):
         """Starts a proxy on the dump, whose tokens are all spent and due. Its own cluster knows of no refresh."""
@@ -251,10 +260,13 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
     primary.run("pg_dump", primary.url(), "--file=dump.sql")
     for number, disturb in enumerate([restart, switch_over], 1):
         ask("/expire")
-        calls = [rig.later(reaches_its_account, place, tenant) for tenant in tenants for place in (0, 1)]
+        is_calm.clear()
+        calls = [rig.later(reach_account, place, tenant) for tenant in tenants for place in (0, 1)]
         assert eventually(lambda number=number: ask("/report")["refreshes"] > 200 * number + 20)
         disturb()
-        assert all(call.result() for call in calls)
+        is_calm.set()
+        for call in calls:
+            call.result()
     drill(primary.directory / "dump.sql")
     assert ask("/report") == {"refreshes": 600, "errors": []}
     assert set(listed(proxies[0]).values()) == {"working"}

@@ -203,6 +203,8 @@ def test_rows_imported_by_v0_5_0_are_not_resent_during_a_rolling_upgrade(with_po
         patch.setenv("TOLLGATE", str(released_binary("0.5.0", old.directory)))
         old.start("--keep-results=1s")
         old.spawn().communicate(timeout=PATIENCE_S)
+        # The new proxy would keep this result for its own, longer time.
+        assert eventually(lambda: old.calls.listed() == [])
         # The new proxy only migrates the store, so that the old one erases the updates under the new schema.
         with monkeypatch.context() as current:
             current.setenv("TOLLGATE", binary)
