@@ -12,7 +12,9 @@ export PATH=$PATH:$PWD/target/tools/bin PYTEST_ADDOPTS="-rs --durations=10"
 # The kernel would otherwise clear several huge pages for each of the thousands of processes that the tests start.
 export MIMALLOC_ALLOW_THP=0
 
-choose_compiler() {
+# Uses the interpreter and the compiler that `install_tools` has provided.
+choose_tools() {
+  if [ -x target/tools/python/bin/python3 ]; then export PYTHON=${PYTHON:-$PWD/target/tools/python/bin/python3}; fi
   export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/compile
   clippy-driver --version >/dev/null 2>&1 || return 0
   export CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
