@@ -2,7 +2,8 @@
 //! either stale, from an earlier cluster with the same name, or belongs to a node that has run standalone.
 //!
 //! Foreign nodes run the real handshake and discovery, but no replica. The run fails if the cluster accepts
-//! such a node. A [`Founding`] is the random id that distinguishes clusters with the same name.
+//! such a node. A [`Founding`] is the random id that distinguishes clusters with the same name, and an
+//! *incarnation* is the random id of one disk.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,6 +22,9 @@ use crate::{
 /// How often a foreign node and the cluster's nodes try to connect to each other.
 const CONTACT_INTERVAL_MS: u64 = 200;
 
+/// The id of the only member of a single-node cluster.
+const STANDALONE_ID: NodeId = 1;
+
 /// The foreign nodes, by peer address.
 pub(crate) struct ForeignNodes {
     random: Random,
@@ -28,6 +32,7 @@ pub(crate) struct ForeignNodes {
 }
 
 struct ForeignNode {
+    /// The identity and member list that the node uses in handshakes.
     party: HandshakeParty,
     kind: Kind,
     /// When the operator repairs the machine.
@@ -93,11 +98,11 @@ impl Simulation {
             return;
         }
         let incarnation = self.foreign_nodes.random.seed();
-        let own_member = Member { id: 1, incarnation: Some(incarnation), ..member(host) };
+        let own_member = Member { id: STANDALONE_ID, incarnation: Some(incarnation), ..member(host) };
         let party = HandshakeParty::new(
-            1,
+            STANDALONE_ID,
             incarnation,
-            Arc::new(Members { by_id: [(1, own_member)].into(), ..Members::default() }),
+            Arc::new(Members { by_id: [(STANDALONE_ID, own_member)].into(), ..Members::default() }),
         );
         let in_use = Kind::InUse { conflicts: ConflictingClusters::new(incarnation), has_met_cluster: false };
         let kind = if self.foreign_nodes.random.chance_per_mille(500) { in_use } else { Kind::Empty };
@@ -127,13 +132,13 @@ impl Simulation {
         leader: &str,
         answers: &BTreeMap<String, Result<DiscoveryResponse, String>>,
     ) {
-        let is_alone = matches!(answers.get(leader), Some(Ok(answer @ DiscoveryResponse::Cluster { .. })) if !answer.is_in_use());
+        let is_empty_single_node = matches!(answers.get(leader), Some(Ok(answer @ DiscoveryResponse::Cluster { .. })) if !answer.is_in_use());
         // Members may still name the leader whose disk was wiped.
         let is_named = answers.values().flatten().any(|answer| {
             answer.is_in_use()
                 && matches!(answer, DiscoveryResponse::Cluster { leader: Some(named), .. } if named == leader)
         });
-        if is_alone && !is_named && self.foreign_nodes.by_address.contains_key(leader) {
+        if is_empty_single_node && !is_named && self.foreign_nodes.by_address.contains_key(leader) {
             self.fail("membership", format!("a newcomer wants to join the node that runs alone at {leader}"));
         }
     }
@@ -149,9 +154,12 @@ impl Simulation {
         let running: Vec<_> =
             self.nodes.keys().copied().filter(|id| self.process_id(*id).is_some()).collect();
         for id in running {
-            if self.foreign_nodes.random.chance_per_mille(700)
-                && self.exchange_handshakes(&address, &mut foreign, id) == Reaction::Stops
-            {
+            let is_contacted = self.foreign_nodes.random.chance_per_mille(700);
+            if !is_contacted {
+                continue;
+            }
+            let reaction = self.exchange_handshakes(&address, &mut foreign, id);
+            if reaction == Reaction::Stops {
                 self.withdraw_rejections(&address);
                 return self.coverage.hit("stale node stopped");
             }

@@ -1,4 +1,4 @@
-//! Changes the leader of a healed cluster, by a transfer or a restart.
+//! Changes the leader of a healed cluster, by a transfer or a restart. A cluster is *healed* once all its faults have ended.
 //!
 //! Queued requests move to the new leader, and no wake-up may be lost.
 
@@ -90,6 +90,7 @@ impl Simulation {
         let event = match handover {
             Handover::Transfer => Event::Call(
                 Call::TransferLeadership(BEST_FOLLOWER),
+                // The number also identifies the caller that gets the reply.
                 OpenCall::new(TRANSFER_CALL, TRANSFER_CALL),
             ),
             Handover::Restart => Event::ShutDown,

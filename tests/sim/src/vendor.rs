@@ -9,13 +9,14 @@ use tollgate_limiter::Nanos;
 pub struct VendorLimit {
     amount: u64,
     period: Nanos,
-    /// The number of external calls in each period.
+    /// The number of calls that other programs make on the account in each period.
     external_calls: u64,
     /// The time of the next external call.
     next_external_at: Nanos,
     reports_remaining: bool,
     reports_retry_after: bool,
-    /// The arrival times of the calls in the window, oldest first.
+    /// The arrival times of the calls in the window, oldest first. A token bucket does not update them, so a response's
+    /// `remaining` and `retry_after` are meaningful only for a sliding window.
     served: VecDeque<Nanos>,
     algorithm: Algorithm,
 }

@@ -3,6 +3,9 @@
 //! Entries are here before they are durable. Asynchronous writes need that: Raft must be able to read the entries of a `Ready` as
 //! soon as it continues, and acknowledges only those that were persisted. Compaction bounds the size.
 //!
+//! The retained entries begin after `compacted_index`. Those up to `snapshot_index` are the *tail*: the snapshot covers them,
+//! but they are kept for followers that are slightly behind.
+//!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::VecDeque;
@@ -32,7 +35,7 @@ pub struct Log {
     conf_state: ConfState,
     entries: VecDeque<Entry>,
     bytes: u64,
-    // The size of the entries that are still kept although the snapshot covers them. It is included in `bytes`.
+    // The size of the tail. It is included in `bytes`.
     tail_bytes: u64,
 }
 

@@ -43,12 +43,17 @@ use crate::{Deferred, api::json};
 const URL_BYTES_MAX: usize = 2_048;
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 
-/// The deliveries in flight to one server, and the memory of all deliveries.
+/// The maximum number of deliveries in flight to one server.
 const IN_FLIGHT_MAX: usize = 64;
+
+/// The memory that all deliveries share.
 const MEMORY_BYTES: usize = 64 << 20;
 
-/// The maximum number of callbacks in one claim. A webhook with this many deliveries in flight is left out of further claims.
+/// The maximum number of callbacks in one claim.
 const CLAIMED_MAX: usize = 16;
+
+/// A webhook with this many deliveries in flight is left out of further claims.
+const BUSY_WEBHOOK_DELIVERIES: usize = CLAIMED_MAX;
 
 /// If this many of its webhooks are paused, the whole server is paused.
 const PAUSED_WEBHOOKS_MAX: usize = 32;
@@ -59,8 +64,10 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
-/// The timeout of a delivery, and the time after which another proxy may repeat it.
+/// The timeout of a delivery.
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a claim lasts. After that, another proxy may repeat the delivery.
 const LEASE: Duration = Duration::from_secs(30);
 
 /// The delay before a failed delivery is repeated doubles from a second up to this time.
@@ -101,6 +108,104 @@ enum Availability {
     Paused,
 }
 
+/// Runs the delivery loop of each receiver.
+pub(crate) async fn deliver_all(deferred: &Arc<Deferred>) {
+    let receivers = deferred.callbacks.iter().flat_map(|callbacks| &callbacks.receivers);
+    join_all(receivers.map(|receiver| deliver_to(deferred, receiver))).await;
+}
+
+/// Claims and delivers the callbacks of one server whenever it has free slots for a whole claim.
+async fn deliver_to(deferred: &Arc<Deferred>, receiver: &Arc<Receiver>) {
+    let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let webhook_has_room = Arc::new(Notify::new());
+    while let Ok(mut free_slots) = slots.clone().acquire_many_owned(CLAIMED_MAX as u32).await {
+        let began = Instant::now();
+        let claimed = match receiver.update_availability() {
+            Availability::Open { busy_webhooks } => {
+                deferred.store.claim_callbacks(&receiver.server, &busy_webhooks, CLAIMED_MAX, LEASE).await
+            }
+            Availability::Paused => Ok(Vec::new()),
+        };
+
+        // The store logs its own failures, and the next round claims again.
+        let claimed = claimed.unwrap_or_default();
+        let has_claimed_all_due = claimed.len() < CLAIMED_MAX;
+        for callback in claimed {
+            // Each delivery takes one of the reserved slots. The rest are given back after the loop.
+            spawn_delivery(deferred, receiver, callback, free_slots.split(1), &webhook_has_room);
+        }
+        drop(free_slots);
+        if has_claimed_all_due {
+            // A claim is slow if it must skip many callbacks of a busy webhook, and it blocks the store's other reads meanwhile.
+            // So poll less often after a slow claim.
+            let _ = timeout(POLL_EVERY.max(began.elapsed() * 5), webhook_has_room.notified()).await;
+        }
+    }
+}
+
+/// Delivers a callback in a task of its own. The callback counts as in flight, and holds `slot`, until that task ends.
+fn spawn_delivery(
+    deferred: &Arc<Deferred>,
+    receiver: &Arc<Receiver>,
+    callback: Callback,
+    slot: Option<OwnedSemaphorePermit>,
+    webhook_has_room: &Arc<Notify>,
+) {
+    receiver.webhooks.lock().entry(callback.webhook).or_default().in_flight += 1;
+    let deferred_for_task = deferred.clone();
+    let receiver = receiver.clone();
+    let webhook_has_room = webhook_has_room.clone();
+    deferred.tasks.spawn(async move {
+        // The store logs its own failures. The callback's lease then ends, and it is delivered again.
+        let _ = deliver(&deferred_for_task, callback).await;
+        let mut webhooks = receiver.webhooks.lock();
+        let webhook = webhooks.entry(callback.webhook).or_default();
+        webhook.in_flight -= 1;
+
+        // The webhook has just stopped being busy, so its next callbacks can be claimed.
+        if webhook.in_flight == BUSY_WEBHOOK_DELIVERIES - 1 {
+            webhook_has_room.notify_one();
+        }
+        drop(slot);
+    });
+}
+
+/// Makes one delivery, and records how it has ended.
+async fn deliver(deferred: &Deferred, callback: Callback) -> Result<(), Error> {
+    let Some(callbacks) = &deferred.callbacks else { return Ok(()) };
+    // Reserve memory for three copies of the result: the stored bytes, the JSON value and its text.
+    let _memory = callbacks.memory.acquire_many(3 * callback.bytes as u32).await;
+
+    // The call may have been erased or retried since its callback was claimed.
+    let Some(record) = deferred.store.records(vec![callback.id]).await?.pop() else { return Ok(()) };
+    let Some(payload) = payload(deferred, &record).await? else { return Ok(()) };
+    if record.finished_at != Some(callback.finished_at) {
+        return Ok(());
+    }
+    let Some(url) = &record.head.callback else {
+        warn!(call = %record.id, problem = "its stored URL is damaged", "gave up delivering a callback");
+        return deferred.store.record_delivery(callback, Delivery::Abandoned).await;
+    };
+
+    let id = format!("{}_{}", record.id, callback.finished_at);
+    let posted = timeout(TIMEOUT, callbacks.post(url, callback.webhook, &id, payload)).await;
+    let (status, problem) = match posted {
+        Ok(Ok(status)) => (Some(status), format!("the receiver responds with {status}")),
+        Ok(Err(error)) => (None, root_cause(&*error)),
+        Err(_) => (None, format!("the receiver did not respond within {TIMEOUT:?}")),
+    };
+    let delivery = if status.is_some_and(|status| status.is_success()) {
+        Delivery::Delivered
+    } else if status == Some(StatusCode::GONE) || callback.tries + 1 >= TRIES_MAX {
+        warn!(call = %record.id, problem, "gave up delivering a callback");
+        Delivery::Abandoned
+    } else {
+        log_retry(deferred, callback, &problem);
+        Delivery::RetryIn(retry_delay(callback.tries))
+    };
+    deferred.store.record_delivery(callback, delivery).await
+}
+
 impl Receiver {
     /// Clears expired pauses, forgets idle webhooks, and returns the server's resulting availability.
     fn update_availability(&self) -> Availability {
@@ -114,9 +219,9 @@ impl Receiver {
         if paused >= PAUSED_WEBHOOKS_MAX {
             return Availability::Paused;
         }
-        let busy = webhooks
-            .iter()
-            .filter(|(_, webhook)| webhook.paused_until.is_some() || webhook.in_flight >= CLAIMED_MAX);
+        let busy = webhooks.iter().filter(|(_, webhook)| {
+            webhook.paused_until.is_some() || webhook.in_flight >= BUSY_WEBHOOK_DELIVERIES
+        });
         Availability::Open { busy_webhooks: busy.map(|(hash, _)| *hash).collect() }
     }
 }
@@ -201,104 +306,6 @@ impl Callbacks {
 fn overload_pause(headers: &HeaderMap) -> Duration {
     let retry_after_seconds = text(headers, "retry-after").and_then(|seconds| seconds.parse().ok());
     retry_after_seconds.map_or(RETRY_AFTER_MIN, Duration::from_secs).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX)
-}
-
-/// Runs the delivery loop of each receiver.
-pub(crate) async fn deliver_all(deferred: &Arc<Deferred>) {
-    let receivers = deferred.callbacks.iter().flat_map(|callbacks| &callbacks.receivers);
-    join_all(receivers.map(|receiver| deliver_to(deferred, receiver))).await;
-}
-
-/// Claims and delivers the callbacks of one server whenever it has free slots for a whole claim.
-async fn deliver_to(deferred: &Arc<Deferred>, receiver: &Arc<Receiver>) {
-    let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let webhook_has_room = Arc::new(Notify::new());
-    while let Ok(mut free_slots) = slots.clone().acquire_many_owned(CLAIMED_MAX as u32).await {
-        let began = Instant::now();
-        let claimed = match receiver.update_availability() {
-            Availability::Open { busy_webhooks } => {
-                deferred.store.claim_callbacks(&receiver.server, &busy_webhooks, CLAIMED_MAX, LEASE).await
-            }
-            Availability::Paused => Ok(Vec::new()),
-        };
-
-        // The store logs its own failures, and the next round claims again.
-        let claimed = claimed.unwrap_or_default();
-        let has_claimed_all_due = claimed.len() < CLAIMED_MAX;
-        for callback in claimed {
-            // Each delivery takes one of the reserved slots. The rest are given back after the loop.
-            spawn_delivery(deferred, receiver, callback, free_slots.split(1), &webhook_has_room);
-        }
-        drop(free_slots);
-        if has_claimed_all_due {
-            // A claim is slow if it must skip many callbacks of a busy webhook, and it blocks the store's other reads meanwhile.
-            // So poll less often after a slow claim.
-            let _ = timeout(POLL_EVERY.max(began.elapsed() * 5), webhook_has_room.notified()).await;
-        }
-    }
-}
-
-/// Delivers a callback in a task of its own. The callback counts as in flight, and holds `slot`, until that task ends.
-fn spawn_delivery(
-    deferred: &Arc<Deferred>,
-    receiver: &Arc<Receiver>,
-    callback: Callback,
-    slot: Option<OwnedSemaphorePermit>,
-    webhook_has_room: &Arc<Notify>,
-) {
-    receiver.webhooks.lock().entry(callback.webhook).or_default().in_flight += 1;
-    let deferred_for_task = deferred.clone();
-    let receiver = receiver.clone();
-    let webhook_has_room = webhook_has_room.clone();
-    deferred.tasks.spawn(async move {
-        // The store logs its own failures. The callback's lease then ends, and it is delivered again.
-        let _ = deliver(&deferred_for_task, callback).await;
-        let mut webhooks = receiver.webhooks.lock();
-        let webhook = webhooks.entry(callback.webhook).or_default();
-        webhook.in_flight -= 1;
-
-        // The webhook has just dropped below its maximum, so its next callbacks can be claimed.
-        if webhook.in_flight == CLAIMED_MAX - 1 {
-            webhook_has_room.notify_one();
-        }
-        drop(slot);
-    });
-}
-
-/// Makes one delivery, and records how it has ended.
-async fn deliver(deferred: &Deferred, callback: Callback) -> Result<(), Error> {
-    let Some(callbacks) = &deferred.callbacks else { return Ok(()) };
-    // Reserve memory for three copies of the result: the stored bytes, the JSON value and its text.
-    let _memory = callbacks.memory.acquire_many(3 * callback.bytes as u32).await;
-
-    // The call may have been erased or retried since its callback was claimed.
-    let Some(record) = deferred.store.records(vec![callback.id]).await?.pop() else { return Ok(()) };
-    let Some(payload) = payload(deferred, &record).await? else { return Ok(()) };
-    if record.finished_at != Some(callback.finished_at) {
-        return Ok(());
-    }
-    let Some(url) = &record.head.callback else {
-        warn!(call = %record.id, problem = "its stored URL is damaged", "gave up delivering a callback");
-        return deferred.store.record_delivery(callback, Delivery::Abandoned).await;
-    };
-
-    let id = format!("{}_{}", record.id, callback.finished_at);
-    let posted = timeout(TIMEOUT, callbacks.post(url, callback.webhook, &id, payload)).await;
-    let (status, problem) = match posted {
-        Ok(Ok(status)) => (Some(status), format!("the receiver responds with {status}")),
-        Ok(Err(error)) => (None, root_cause(&*error)),
-        Err(_) => (None, format!("the receiver did not respond within {TIMEOUT:?}")),
-    };
-    let delivery = if status.is_some_and(|status| status.is_success()) {
-        Delivery::Delivered
-    } else if status == Some(StatusCode::GONE) || callback.tries + 1 >= TRIES_MAX {
-        warn!(call = %record.id, problem, "gave up delivering a callback");
-        Delivery::Abandoned
-    } else {
-        log_retry(deferred, callback, &problem);
-        Delivery::RetryIn(retry_delay(callback.tries))
-    };
-    deferred.store.record_delivery(callback, delivery).await
 }
 
 /// An exponential backoff with jitter.

@@ -1,11 +1,9 @@
-//! Checks S13 before log version 4: if the vendor refuses a call (HTTP 429) without saying when to retry, the limiter lowers
-//! the rate of grants to no less than half of the current rate.
+//! Checks guarantee S13 of `docs/reference/guarantees.md` before log version 4: if the vendor refuses a call (HTTP 429) without
+//! saying when to retry, the limiter lowers the rate of grants to no less than half of the current rate.
 //!
 //! A load is all calls that use one API key. Its *pace* is the lowered rate, which denials state.
 //!
 //! Only the first refusal of a recently started load is checked, until the next refusal.
-//!
-//! `docs/reference/guarantees.md` defines S13.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +62,9 @@ struct Refusal<'a> {
 pub fn check(history: &History, verdict: &mut Verdict) {
     let Some((resource, _)) = &history.account else { return };
     let Some(loads) = checkable_loads(history, resource) else { return };
+    // The refusal must predate log version 4, but its pace is checked until the controller takes over in version 6.
     for denied in denials_before_log_version_6(history, &history.operations(), resource) {
+        // `calls: None` means that the pace applies to all calls with the key.
         let DenialReason::Paced { key, pace, calls: None } = denied.reason else { continue };
         let Some(refusal) = loads.get(key).and_then(|load| load.first_refusal.as_ref()) else { continue };
         let was_refused_again = refusal.next_refusal_at.is_some_and(|at| at <= denied.at);

@@ -5,7 +5,7 @@
 //! window, or the number of slots. Rates are scaled exactly, by lengthening the period. Amounts are rounded down.
 //! For example, 25% of a bucket that holds 10 and refills 10 per second holds 2, and refills 250 per 100 seconds.
 //!
-//! A *reserve* is a share that *covers* a debit only up to its remaining capacity. Any excess comes from the limit's unreserved
+//! A *reserve* is a share that pays a debit only up to its remaining capacity. Any excess comes from the limit's unreserved
 //! capacity, and is not debited from the reserve. To check that a debit leaves other budgets' reserves intact, the limiter
 //! compares the remaining capacity of the limit with that of the reserves. Token buckets hold fractions of a unit, so the
 //! comparison uses *parts*, which are small enough to make every value an integer ([`parts_per_unit`]). A limit has at most 2^95
@@ -132,22 +132,22 @@ impl RateCounter {
     pub(crate) fn refund_reserve(
         &mut self,
         params: CounterParams,
-        covered: &ReserveDebit,
+        reserve_debit: &ReserveDebit,
         actual_cost: u64,
         refunded_to_limit: i128,
         now: Stamp,
     ) {
         let actual_parts = i128::from(actual_cost) * parts_per_unit(params.kind);
-        let surplus = (covered.parts.cast_signed() - actual_parts).min(refunded_to_limit);
+        let surplus = (reserve_debit.parts.cast_signed() - actual_parts).min(refunded_to_limit);
         if surplus <= 0 {
             return;
         }
         match (&mut *self, params.kind) {
             (RateCounter::TokenBucket(counter), LimitKind::TokenBucket(bucket)) => {
-                counter.refund_parts(bucket, covered.position, surplus.cast_unsigned(), now.cluster);
+                counter.refund_parts(bucket, reserve_debit.position, surplus.cast_unsigned(), now.cluster);
             }
             _ => {
-                let mut debit = covered.to_debit();
+                let mut debit = reserve_debit.to_debit();
                 let corrected_amount = debit.amount - surplus as u64;
                 self.correct(params, &mut debit, corrected_amount, now);
             }

@@ -1,4 +1,6 @@
 //! A leader's limiter and its queue, with the invariants that must hold after every event.
+//!
+//! The queue groups similar requests into *flows*. A blocked flow waits in the *line* of its obstacle, such as an exhausted limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +20,9 @@ const ROUNDS_MAX: usize = 1_000;
 
 const GRANTS_PER_RUN: usize = 100;
 
+/// How many counters of each limit, and how many held slots, a usage query lists.
+const LISTED_MAX: usize = 100;
+
 /// A simulated leader for the property tests. It applies the queue's choices directly to the limiter, without Raft.
 pub(super) struct SimulatedLeader {
     limiter: Limiter,
@@ -29,6 +34,7 @@ pub(super) struct SimulatedLeader {
     permits: Vec<HeldPermit>,
     /// The resource that has a simulated Raft proposal in flight. The queue must not grant for it until the next event.
     proposal_in_flight: Option<ResourceName>,
+    /// The reference model that predicts the order of grants. If it is set, events are reduced to those that it supports.
     model: Option<Model>,
     resources: Vec<ResourceName>,
 }
@@ -180,7 +186,7 @@ impl SimulatedLeader {
         // Wait long enough for every limit to refill.
         self.advance_clock_to(self.now.monotonic + Nanos::from_secs(1_000));
         for resource in &self.resources {
-            let usage = self.limiter.usage(self.now.stamp, resource, None, 100, 100).unwrap();
+            let usage = self.limiter.usage(self.now.stamp, resource, None, LISTED_MAX, LISTED_MAX).unwrap();
             assert!(
                 usage.limits.iter().flat_map(|limit| &limit.counters).all(|counter| counter.used == 0),
                 "{usage:?}"
@@ -226,11 +232,13 @@ impl SimulatedLeader {
                 // The limiter denies the request, so it waits for capacity and not for another request. That is no deadlock.
                 Ok(Err(_)) => can_progress = true,
                 // The limiter would grant the request, so the queue must have a reason to delay it.
-                Ok(Ok(passages)) => {
+                Ok(Ok(needed_capacity)) => {
                     let is_checked_soon = resource_queue.is_checked_soon(&candidate);
                     can_progress |= is_checked_soon;
                     let has_reason_to_wait = is_checked_soon
-                        || resource_queue.find_line_with_request_ahead(&candidate, &passages).is_some();
+                        || resource_queue
+                            .find_line_with_request_ahead(&candidate, &needed_capacity)
+                            .is_some();
                     assert!(
                         has_reason_to_wait,
                         "{:?} waits without a reason in {line:?}: {resource_queue:?}",
@@ -345,13 +353,9 @@ impl SimulatedLeader {
     /// `not_granted`.
     fn run_queue_once(&mut self, not_granted: &mut BTreeSet<CallerId>) -> Vec<CallerId> {
         let SimulatedLeader { limiter, queue, now, proposal_in_flight, .. } = self;
-        let turns = queue.take_turns(
-            limiter,
-            *now,
-            &|resource| proposal_in_flight.as_ref() != Some(resource),
-            &|_| None,
-            GRANTS_PER_RUN,
-        );
+        let may_propose = |resource: &ResourceName| proposal_in_flight.as_ref() != Some(resource);
+        let no_copy_with_proposals = |_: &ResourceName| None;
+        let turns = queue.take_turns(limiter, *now, &may_propose, &no_copy_with_proposals, GRANTS_PER_RUN);
         let mut granted = Vec::new();
         for turn in turns {
             match turn {

@@ -33,7 +33,7 @@ use super::{
 /// The maximum number of queued commands and queries. Further calls wait in the handle's queue.
 const QUEUED_MAX: usize = 8_192;
 
-/// The state of this node during one term as leader.
+/// The state of this node during one term as leader. `C` identifies the caller that a reply goes to.
 pub(super) struct Leadership<C> {
     pub term: u64,
     /// Whether the first log entry of the term was applied. The state then contains everything that earlier leaders acknowledged.
@@ -51,6 +51,7 @@ pub(super) struct Leadership<C> {
     pub sessions: Sessions<C>,
     /// Decides to pause or slow down a resource when its vendor refuses or fails calls.
     pub controller: Controller,
+    /// The latest reports of the running proxies.
     pub proxies: Proxies,
     /// The callers of administrative changes, for the audit log.
     pub attribution: Attribution,
@@ -100,7 +101,7 @@ impl<C> Leadership<C> {
     }
 
     /// Removes and returns the oldest held retry, if all log entries proposed before its arrival have been applied or dropped.
-    /// `applied` is the index of the last applied entry.
+    /// `applied` is the index of the last applied entry. A retry is held because those entries may grant its earlier attempt.
     pub fn take_retry(&mut self, applied: u64) -> Option<(Arc<Acquire>, OpenCall<C>)> {
         let awaited_index = self.waiters.index_awaited_by_oldest_retry()?;
         // Without pending proposals, nothing is left that could grant the earlier attempt.
@@ -165,6 +166,7 @@ impl<C> Replica<C> {
         let has_applied_own_entry = self.machine.term() == term;
         if !leadership.is_established && (has_applied_own_entry || seeded_bug!("answers-before-its-noop")) {
             leadership.is_established = true;
+            // Give clients time to resend the requests from the previous leader's queue, so that they regain their order.
             leadership.waiters.begin_grace_period(now.monotonic);
             // The transport registers the peers' data directories, but not the leader's own.
             self.register_incarnation(self.config.id, self.config.incarnation, None);

@@ -21,6 +21,7 @@ use super::{
 
 /// A membership change that was proposed and has not completed.
 pub(super) struct PendingChange<C> {
+    /// `None` if the leader has started the change by itself, to promote a learner.
     pub caller: Option<C>,
     change: Change,
     /// The index of the log entry that holds the change.
@@ -66,7 +67,7 @@ impl<C> Replica<C> {
         self.propose_change(Change::Add(Member { incarnation: None, ..member }), Some(caller));
     }
 
-    /// Changes a member's addresses. The Raft configuration stays the same, and the new addresses travel in the change's context.
+    /// Changes a member's addresses. This is proposed as a `Change::Add` of the existing member, which keeps its role.
     pub(super) fn move_member(&mut self, to: Member, caller: C) {
         let members = &self.machine.members().by_id;
         let conflicts = |other: &&Member| {
@@ -101,6 +102,7 @@ impl<C> Replica<C> {
             return self.refuse_as_busy(caller);
         }
         let mut raft_change = self.raft_change(&change);
+        // Raft knows only ids, so the whole change, with any addresses, travels in the opaque context.
         raft_change.set_context(self.change_context(&change, caller.is_some()).into());
         if self.node.propose_conf_change(Vec::new(), raft_change).is_ok()
             && let Some(leadership) = &mut self.leadership
@@ -128,6 +130,7 @@ impl<C> Replica<C> {
             }
             Change::Promote(id) => (vec![(AddNode, *id)], true),
             Change::Remove(id) => (vec![(RemoveNode, *id)], is_voter(id)),
+            // A learner takes the place of the voter that has the same address.
             Change::Replace { old, new } => (vec![(AddNode, *new), (RemoveNode, *old)], true),
         };
         let singles = steps.into_iter().map(|(change_type, node_id)| ConfChangeSingle {

@@ -18,15 +18,16 @@ const CAPACITY: u64 = 1 << 17;
 #[derive(Debug, Default)]
 pub(super) struct ReleaseCache {
     /// Indexed by permit id modulo [`CAPACITY`]. Grows on demand up to that length.
-    slots: Vec<Option<RecentRelease>>,
+    by_index: Vec<Option<RecentRelease>>,
 }
 
 #[derive(Debug)]
 struct RecentRelease {
     permit: PermitId,
     held_for: Nanos,
+    /// What the resource's retry budget said about the call.
     retries: Retries,
-    /// The permit's holder, which is needed to interpret feedback, count calls and check tokens.
+    /// The permit's resource, consumer and team, which are needed to interpret feedback, count calls and check tokens.
     holder: Option<Holder>,
 }
 
@@ -99,14 +100,14 @@ impl ReleaseCache {
 
     fn insert(&mut self, released: RecentRelease) {
         let index = index(released.permit);
-        if self.slots.len() <= index {
-            self.slots.resize_with(index + 1, || None);
+        if self.by_index.len() <= index {
+            self.by_index.resize_with(index + 1, || None);
         }
-        self.slots[index] = Some(released);
+        self.by_index[index] = Some(released);
     }
 
     fn find(&self, permit: PermitId) -> Option<&RecentRelease> {
-        self.slots.get(index(permit))?.as_ref().filter(|released| released.permit == permit)
+        self.by_index.get(index(permit))?.as_ref().filter(|released| released.permit == permit)
     }
 }
 
@@ -148,7 +149,7 @@ mod tests {
     #[test]
     fn a_newer_release_overwrites_an_older_release_in_the_cache() {
         let releases = releases(&[5, 5 + CAPACITY, 5 + 7 * CAPACITY]);
-        assert_eq!(releases.slots.len(), 6, "all three permits map to index 5");
+        assert_eq!(releases.by_index.len(), 6, "all three permits map to index 5");
         assert!(releases.find(PermitId(5)).is_none());
         assert!(releases.find(PermitId(5 + 7 * CAPACITY)).is_some());
     }

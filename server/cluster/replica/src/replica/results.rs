@@ -15,6 +15,8 @@ use crate::{
 
 impl<C> Replica<C> {
     /// Sends each result of an applied proposal to the caller that waits for it. Leaves `results` empty.
+    ///
+    /// `results` has one item for each command, and `registered` one for each member's data directory that the entry registers.
     pub(super) fn reply_to_callers(
         &mut self,
         proposal: Proposal<C>,
@@ -31,6 +33,7 @@ impl<C> Replica<C> {
         let commands = proposal.entry.commands.into_iter().zip(proposal.calls);
         // Box each result, because it is moved many times from here on.
         for (mut result, (command, call)) in results.drain(..).map(Box::new).zip(commands) {
+            // The leader's own commands have no caller.
             let Some(call) = call else { continue };
             // A retried release may find that its first attempt has ended the permit. It then gets the result of that attempt.
             if let Command::Release(release) = &command
@@ -57,6 +60,7 @@ impl<C> Replica<C> {
         now: ClockReading,
     ) {
         if let (Some(worker), Ok(CommandOutcome::Granted(grant))) = (&call.worker, &mut *result) {
+            // Track the permit, so that its slots can be freed if the worker's heartbeats stop.
             self.bind_to_session(worker, grant, now.monotonic);
         }
         match (&*result, CallSubject::from_command(command)) {

@@ -1,4 +1,4 @@
-//! The state that all upstreams of a proxy share.
+//! The state that all upstreams of a proxy share. An *upstream* is one configured vendor API.
 
 use std::{
     collections::BTreeMap,
@@ -51,6 +51,7 @@ pub struct Context {
 }
 
 impl Context {
+    /// `grant_table` is the database for OAuth authorizations. Without it, they are kept in files.
     pub(crate) fn new(
         settings: Settings,
         client: Client,

@@ -22,6 +22,9 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// After a failed read of the definition, calls get the same error for this long before the proxy asks the cluster again.
 const FAILURE_LASTS: Duration = Duration::from_millis(500);
 
+/// The result for a cost, amount or burst that no limit bounds.
+const UNLIMITED: u64 = u64::MAX;
+
 /// One version of a resource's definition.
 pub struct Definition(pub Resource);
 
@@ -56,7 +59,7 @@ impl Definition {
     /// The largest cost that one permit for this operation can be granted.
     pub fn max_cost(&self, operation: &str) -> u64 {
         self.max_grant_where(|limit| limit.dimension.is_empty() && counts(limit, operation))
-            .unwrap_or(u64::MAX)
+            .unwrap_or(UNLIMITED)
     }
 
     /// The cost of a call that states none.
@@ -74,11 +77,11 @@ impl Definition {
     fn max_grant(&self, limit: &Limit) -> u64 {
         let configured = match &limit.kind {
             // A shadow limit only counts, and never denies a permit.
-            _ if limit.shadow => u64::MAX,
+            _ if limit.shadow => UNLIMITED,
             Some(Kind::TokenBucket(bucket)) => bucket.capacity,
             Some(Kind::FixedWindow(window)) => window.amount,
             Some(Kind::SlidingWindow(window)) => window.amount,
-            _ => u64::MAX,
+            _ => UNLIMITED,
         };
         // The vendor may have reported a lower amount than the configured one.
         let tightenings = self.0.tightened.iter().filter(|tightened| tightened.limit == limit.name);
@@ -88,7 +91,7 @@ impl Definition {
     /// The largest number of calls that the resource can grant in one burst. Limits that apply only to some operations, or per
     /// consumer or subject, are ignored.
     pub fn burst(&self) -> u64 {
-        self.limits_of_all_calls().filter_map(|limit| self.burst_of(limit)).min().unwrap_or(u64::MAX)
+        self.limits_of_all_calls().filter_map(|limit| self.burst_of(limit)).min().unwrap_or(UNLIMITED)
     }
 
     fn burst_of(&self, limit: &Limit) -> Option<u64> {

@@ -32,7 +32,7 @@ pub struct CheckedDatabase {
 /// Records `number` as the proxy's latest transaction, and checks that the database still has its previous commit, `last`.
 ///
 /// If that commit is missing, the `CASE` yields NULL, which violates a NOT NULL constraint and fails the transaction. The proxy
-/// then reconnects and runs `check`.
+/// then reconnects and runs `check`. A newly inserted row has `last_commit = 0`, and always passes.
 pub fn mark(database: &mut dyn Database, proxy: i64, last: i64, number: i64) -> Result<()> {
     database.execute(
         "UPDATE tollgate_proxies SET last_commit = CASE WHEN last_commit = 0 OR last_commit >= $2 THEN $3 END WHERE id = $1",
@@ -73,6 +73,7 @@ pub fn check(
         // Catch up with the lock file, so that the next check does not find the same loss again.
         let attempts = stored_attempts.max(lock_file_attempts);
         database.execute("UPDATE tollgate_store SET attempts = $1", values![attempts])?;
+        // `Idle` holds back only the background refreshes of unused OAuth tokens.
         let held_refreshes = if is_declared_copy { RefreshHold::All } else { RefreshHold::Idle };
         refresh_hold::begin(database, held_refreshes)?;
         has_paused = pause_lines(database)?;
@@ -114,6 +115,8 @@ fn request_confirmations(database: &mut dyn Database, identity: &str, is_copy: b
 }
 
 /// Pauses the lines that have unfinished calls. Returns whether there are any.
+///
+/// `hold` says why a line is paused, and `RESTORED` marks this module's pause. [`confirm`] puts `earlier_hold` back.
 fn pause_lines(database: &mut dyn Database) -> Result<bool> {
     let hold = "UPDATE tollgate_lines SET earlier_hold = hold, hold = 'RESTORED' WHERE waiting + sending + blocked > 0 RETURNING id";
     Ok(!database.query(hold, values![])?.is_empty())

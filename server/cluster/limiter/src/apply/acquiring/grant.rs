@@ -3,6 +3,9 @@
 //!
 //! This file checks the cluster's bounds, and runs the steps in order: `grant/new_permit.rs` decides when the permit ends,
 //! `grant/debit.rs` changes the counters, and `grant/reply.rs` builds the client's reply.
+//!
+//! A *demand* is the amount that the request needs from one limit, and it `fits` if that limit has room. A *team* is a group of
+//! access tokens with a common quota. `state.effective` is the resource's definition, lowered to the vendor's reported limits.
 
 mod debit;
 mod new_permit;
@@ -33,23 +36,26 @@ use crate::{
     },
 };
 
+/// The index of a request's own resource. Its alternatives (fallback resources) follow from 1.
+const MAIN_RESOURCE: u32 = 0;
+
 impl Limiter {
     /// Grants the `original` request at the resource and API key that `decide` has chosen in `plan`. Fails without debiting
     /// anything if there are too many counters or leases.
     pub(crate) fn grant(&mut self, original: &Acquire, plan: &mut Plan) -> CommandResult {
         match plan.alternative {
             // The request already describes its main resource, so it need not be copied.
-            0 => self.grant_choice(original, original, plan),
+            MAIN_RESOURCE => self.grant_at_resource(original, original, plan),
             other => {
-                let choice = original.choice(other).ok_or(CommandError::ResourceNotFound)?;
-                self.grant_choice(original, &choice, plan)
+                let at_fallback = original.choice(other).ok_or(CommandError::ResourceNotFound)?;
+                self.grant_at_resource(original, &at_fallback, plan)
             }
         }
     }
 
     /// Grants the request at the chosen resource. `original` is the request with all its fallback resources, and `acquire`
     /// is the request as it applies to the chosen resource.
-    fn grant_choice(&mut self, original: &Acquire, acquire: &Acquire, plan: &mut Plan) -> CommandResult {
+    fn grant_at_resource(&mut self, original: &Acquire, acquire: &Acquire, plan: &mut Plan) -> CommandResult {
         let now = self.now;
         let log_version = self.log_version;
 
@@ -110,8 +116,8 @@ impl Limiter {
             replayed: false,
             alternative: grant.alternative,
         };
-        let share = self.share(request_id.token(), MAX_REQUEST_IDS as u64);
-        self.request_ids.insert(request_id.clone(), granted, share, self.now.cluster);
+        let quota = self.share(request_id.token(), MAX_REQUEST_IDS as u64);
+        self.request_ids.insert(request_id.clone(), granted, quota, self.now.cluster);
     }
 }
 
@@ -185,6 +191,7 @@ fn store_permit(state: &mut ResourceState, permits: &mut Permits, id: PermitId, 
     if permit.leased {
         state.leased.insert(id, ());
     } else {
+        // The permit is kept so that its release can settle (correct) its cost.
         state.settleable.insert(id, permit.ends_at);
     }
     permits.insert(id, permit);

@@ -20,11 +20,12 @@ const COMPARED_CALLS_MAX: usize = 16;
 /// The counter in which a permit holds a slot of an enforced limit.
 struct Pool<'a> {
     limit_index: usize,
+    /// The permit's own slot.
     hold: &'a Hold,
-
     slots: &'a Slots,
     /// The other calls that count against the limit.
-    beside: u32,
+    other_calls: u32,
+    /// The number of slots, after any earlier reduction.
     usable: u32,
 }
 
@@ -84,11 +85,12 @@ pub(in crate::apply) fn record_refusal(
         .iter()
         .filter(|other| CallLabels::from_permit(other).operation_or_endpoint() == action)
         .count();
-    let is_named = !answer.exhausted.is_empty();
+    // `exhausted` lists the limits that the vendor says were exceeded.
+    let names_a_limit = !answer.exhausted.is_empty();
     let refusal = SlotRefusal {
-        beside: pool.beside,
+        beside: pool.other_calls,
         action,
-        is_typical: is_named || 4 * alike >= 3 * others.len(),
+        is_typical: names_a_limit || 4 * alike >= 3 * others.len(),
         is_retry,
         recovery: state.effective.feedback.pace_recovery,
     };
@@ -107,7 +109,8 @@ fn suspected_pool<'a>(
     let is_named = |limit_index| {
         answer.exhausted.iter().any(|name| enforced_limit_index(state, name) == Some(limit_index))
     };
-    // A limit fits if the response names it. If the response names none, the limit must count by each label that it concerns.
+    // A limit fits if the response names it. If the response names none, the limit must count by each label, such as
+    // the subject, to which the vendor has confined its refusal.
     let fits_response = |pool: &Pool| {
         let limit = &state.effective.limits[pool.limit_index];
         let is_as_narrow = |label| limit.call_labels().any(|own| own == label);
@@ -117,10 +120,11 @@ fn suspected_pool<'a>(
         }
     };
     let pools = permit.holds.iter().filter_map(|hold| Pool::of(state, id, hold, now)).filter(fits_response);
-    let pool = pools.max_by_key(|pool| u64::from(pool.beside + 1) * 1_000 / u64::from(pool.usable))?;
+    // Compare the used slots, including the refused call, in thousandths of the usable slots.
+    let pool = pools.max_by_key(|pool| u64::from(pool.other_calls + 1) * 1_000 / u64::from(pool.usable))?;
     let is_paced = state.conditions.is_backing_off(&permit.key, now.cluster)
         || state.legacy_refused.is_backing_off(&CallLabels::from_permit(permit).scope(), now.cluster);
-    let is_suspect = match pool.beside + 1 {
+    let is_suspect = match pool.other_calls + 1 {
         // The resource is configured never to slow down.
         _ if state.effective.feedback.pace_floor_percent >= 100 => false,
         _ if is_named(pool.limit_index) => true,
@@ -142,10 +146,10 @@ impl<'a> Pool<'a> {
             (state.counter_params(limit_index).kind.concurrency()?, counters.get(&hold.scope_value)?);
         let own =
             slots.get(hold.index).filter(|held| held.permit == id && held.counts_at(params, now.cluster));
-        let beside = slots.counting(params, now.cluster) - u64::from(own.is_some());
+        let other_calls = slots.counting(params, now.cluster) - u64::from(own.is_some());
         let usable =
             state.limits[limit_index].legacy_reduced_slots.of(&hold.scope_value, params.slots, now.cluster);
-        Some(Pool { limit_index, hold, slots, beside: u32::try_from(beside).ok()?, usable })
+        Some(Pool { limit_index, hold, slots, other_calls: u32::try_from(other_calls).ok()?, usable })
     }
 }
 

@@ -36,15 +36,16 @@ use crate::{
 pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
     let Exchange { response, ticket, shared_result } = exchange;
     // Several calls can share one permit that the proxy fetched in advance. Only the first of them reports its success to the
-    // cluster, so the other calls have nothing left to release or report.
+    // cluster, so the other calls have nothing left to release or report. `claim_report` marks the permit as reported.
     let ticket = ticket.filter(|ticket| ticket.claim_report());
     let unreleased =
         ticket.map(|ticket| Unreleased { ticket, observation: response.observe(), shared_result });
     let (mut head, mut body) = response.into_parts();
     adapt_head(call, &mut head);
 
+    // The body's compression. `None` for a failed or partial response, or a compression that the proxy cannot read.
     let coding = if is_full_success(head.status) { Coding::of(&head.headers) } else { None };
-    let mut ticket = None;
+    let mut stream_ticket = None;
     let mut meter = None;
     if let Some(unreleased) = unreleased {
         meter = create_meter(call, &head, &body, coding);
@@ -54,7 +55,7 @@ pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
         }
         match body.whole() {
             Some(data) => unreleased.release_after_whole_body(data, meter.take()).await,
-            None => ticket = unreleased.release_or_keep_for_stream(meter.as_deref_mut()),
+            None => stream_ticket = unreleased.release_or_keep_for_stream(meter.as_deref_mut()),
         }
     }
 
@@ -74,7 +75,7 @@ pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
         head.headers.insert(header::CONTENT_LENGTH, data.len().into());
     }
     let health = track_stream_health(call, &mut head, &body);
-    Response::from_parts(head, Stream { body, ticket, meter, rewriter, health }.start())
+    Response::from_parts(head, Stream { body, ticket: stream_ticket, meter, rewriter, health }.start())
 }
 
 /// A ticket, with the details that its release will send to the cluster.
