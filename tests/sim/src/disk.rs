@@ -22,8 +22,9 @@ use crate::memory_store::MemoryStore;
 /// One machine's disk. It outlives the processes.
 #[derive(Debug, Default)]
 pub struct Disk {
+    // The synced data, and the page cache that shows the lost writes after a failed sync.
     durable: MemoryStore,
-    // The journal that the latest process opened.
+    // The node's real code for writing the log, on top of `durable`. `None` until the first `load`.
     journal: Option<Journal<MemoryStore>>,
     unsynced: VecDeque<WriteBatch>,
     // The number of batches at the front of `unsynced` that are being synced.

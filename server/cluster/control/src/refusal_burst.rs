@@ -39,7 +39,8 @@ impl<'a> RefusalBurst<'a> {
         // Extend the candidate backwards from the last refusal, until it has enough refusals for its length.
         for first in (0..=last).rev().take(BURST_ATTEMPTS_MAX) {
             let Some(refusal) = attempts[first].refusal() else { continue };
-            if !seen_calls.insert(refusal) {
+            let is_new_call = seen_calls.insert(refusal);
+            if !is_new_call {
                 continue;
             }
             weighted_refusals += if refusal.wait_until.is_some() { WEIGHT_WITH_WAIT } else { 1.0 };

@@ -5,7 +5,8 @@
 //! granted.
 //!
 //! To propose a request is to append it to the Raft log. A `Turn` is the outcome for one request that leaves the queue. A line
-//! holds the requests that one limit or other obstacle blocks.
+//! holds the requests that one limit or other obstacle blocks. A flow is a group of waiting requests with the same consumer,
+//! priority and limits.
 
 mod catch_up;
 mod refuse;
@@ -72,8 +73,8 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// The resources with pending work, in round-robin order. Starts after `last_stopped_at`, the resource at which the previous
-    /// run stopped early.
+    /// The resources with pending work (`ready`), in round-robin order. Starts after `last_stopped_at`, the resource at which the
+    /// previous run stopped early.
     fn resources_to_serve(
         &self,
         may_propose: &dyn Fn(&ResourceName) -> bool,
@@ -89,9 +90,11 @@ impl<C> WaitingQueue<C> {
     /// Checks which of a resource's waiting requests can be granted, and schedules when the resource is served next. Returns
     /// false if it stopped early because this round reached its maximum number of checks or proposals.
     fn serve(&mut self, resource: &ResourceName, dry_run: Option<Limiter>, round: &mut TurnRound<C>) -> bool {
+        // Rebuild the flows if their criteria have changed, for example with a new definition.
         self.regroup(resource, round.limiter);
         let is_done = self.check_candidates(resource, dry_run, round);
         if is_done {
+            // Requests with a maximum wait of zero have now had their one chance at this resource.
             self.answer_zero_wait(resource, round);
         }
         self.reschedule(resource);
@@ -127,9 +130,10 @@ impl<C> WaitingQueue<C> {
         let id = candidate.arrival.id;
         let Some(resource_queue) = self.resource_queues.get_mut(resource) else { return };
         let Some(queued) = self.waiters.get(&id) else { return };
+        // A request is in one flow for each resource that it accepts, so the flow identifies the alternative.
         let Some(alternative) = queued.alternative(candidate.flow) else { return };
         let acquire = &queued.waiter.acquire;
-        // Never backdate a grant to before the request entered the queue.
+        // `catch_up` backdates grants to when they became due, but never to before the request entered the queue.
         round.advance_grant_time_to(queued.arrived_at.entered_at(queued.waiter.waited_for));
         let stamp = round.grant_time.stamp;
 

@@ -93,6 +93,7 @@ impl Text {
         let decoded = if is_legacy && self.encoding != WINDOWS_1252 {
             Text::decode(raw, WINDOWS_1252)?
         } else {
+            // For a legacy file this is an error, so nothing is kept: both versions read it as Windows-1252.
             as_unicode
         };
         if let Ok(old_text) = decoded
@@ -117,7 +118,8 @@ impl Text {
         Ok(other_bytes.next().is_none())
     }
 
-    /// Copies the file as UTF-8.
+    /// Copies the file as UTF-8. The inner error means that the file is not in `encoding`, so another encoding may work. The
+    /// outer error ends the reading.
     fn decode(raw: &mut File, encoding: &'static Encoding) -> Result<Decoded> {
         raw.rewind().map_err(temp_file_error)?;
         let mut decoder = encoding.new_decoder_with_bom_removal();

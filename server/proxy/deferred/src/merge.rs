@@ -4,6 +4,9 @@
 //! fails as a whole, all members go back to their *line* (their queue). Otherwise the response is split, and each member gets its
 //! own part. A member that the response does not mention is *unaccounted*.
 //!
+//! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which tells the line how
+//! to continue. A *pause* stops the line for some time, and a *hold* stops it until an operator resumes it.
+//!
 //! **Invariant:** a call's data is sent only after that call has been committed as `sending`. No step needs to be atomic across
 //! the batch, so a crash is recovered call by call.
 
@@ -29,7 +32,7 @@ use crate::{
 };
 
 /// Sends `first` in one batch with as many of the `others` as fit. The rest keep waiting. If no batch can be built,
-/// `replayer.replay` sends `first` alone.
+/// sends `first` alone. To *replay* a stored call is to send it, even for the first time.
 pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCall>) -> Progress {
     // The first call decides the rule for merging. If any step fails, that call is sent alone and reports its own error.
     let Ok(LoadedRequest { head, body, token }) = first.request.clone() else {
@@ -38,7 +41,7 @@ pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCa
     let Ok((single, log_entry)) = Box::pin(replayer.admit(first.request.clone())).await else {
         return replayer.replay(first).await;
     };
-    // Discard the access log entry, because the call was only admitted to find its rule.
+    // Discard the access log entry. The call passed admission, like a direct call, only to find its rule.
     log_entry.discard();
     let Some((rule, item)) = find_rule(&single, &body) else { return replayer.replay(first).await };
     let Some(uri) = batch_uri(&head.uri, &single, &item.path) else { return replayer.replay(first).await };
@@ -51,6 +54,7 @@ pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCa
     }
 
     let head = Head { method: rule.into.method.to_string(), uri, ..head };
+    // The journal holds the members' handles, and records the request in the store.
     let mut journal = replayer.journal(first.attempt, rest_of_batch);
     let sent =
         replayer.send(Ok(LoadedRequest { head, body: batch.body().into(), token }), &mut journal).await;
@@ -217,7 +221,7 @@ async fn hold_line(replayer: &Replayer, unaccounted: usize) {
     let _ = replayer.deferred.store.hold(replayer.line, UNACCOUNTED).await;
 }
 
-/// Gives each half of the calls a batch id that no other call has.
+/// Gives each half of the calls a batch id that no other call has. Only calls with equal ids are merged.
 fn halve(members: &mut [&mut Attempt]) {
     for half in members.chunks_mut(members.len().div_ceil(2)) {
         let batch = rand::random_range(1..=i64::MAX);

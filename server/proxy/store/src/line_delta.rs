@@ -14,12 +14,17 @@ const IDLE_AFTER: Millis = 60_000;
 /// The pace of a line is measured over one to two of these periods.
 const PACE_PERIOD: Millis = 60_000;
 
+/// A due time that is never earlier than the line's, and so leaves it unchanged.
+const NEVER_DUE: Millis = Millis::MAX;
+
 /// The changes to one line that are not written yet.
 #[derive(Default)]
 pub struct LineDelta {
     pub counts: Counts,
     pub bytes: i64,
+    /// The number of new calls.
     pub accepted: i64,
+    /// The number of requests to the vendor.
     pub requests: i64,
     /// The number of calls that have finished.
     finished: i64,
@@ -39,7 +44,8 @@ impl LineDelta {
             let due_at = after.due_at.max(now);
             self.due_at = Some(self.due_at.map_or(due_at, |other| other.min(due_at)));
         }
-        if before.state.is_open() && !after.state.is_open() {
+        let has_just_finished = before.state.is_open() && !after.state.is_open();
+        if has_just_finished {
             self.finished += 1;
             self.paced += i64::from(after.state != State::Cancelled);
         }
@@ -52,7 +58,7 @@ impl LineDelta {
         self.write_progress(database, line, now, unfinished_delta)?;
 
         // Update the counts of the line and of its team.
-        let mut values = values![line, self.accepted, self.due_at.unwrap_or(i64::MAX)];
+        let mut values = values![line, self.accepted, self.due_at.unwrap_or(NEVER_DUE)];
         values.extend(State::ALL.map(|state| Value::from(self.counts[state])));
         values.push(Value::from(self.requests));
         database.execute(
@@ -69,7 +75,8 @@ impl LineDelta {
             )?;
         }
 
-        // Clear the line's problem and pause if its last call has finished. A pause that an operator has set stays.
+        // If the line's last call has finished, clear its problem, its pause and the time of its next permit (`turn_at`).
+        // `hold` says why an operator must resume the line. Clear it only if the reason is a restore or a missing credential.
         if unfinished_delta < 0 {
             database.execute(
                 "UPDATE tollgate_lines SET hold = CASE WHEN hold IN ('RESTORED', 'NO_CREDENTIAL') THEN '' ELSE hold END, problem = '', paused_until = 0,

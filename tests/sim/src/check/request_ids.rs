@@ -1,6 +1,8 @@
 //! Checks S5: requests are idempotent. During the retention period, a request with the same id and body gets the same permit,
 //! and debits nothing more. A request with the same id but a different body is rejected.
 //!
+//! The property is checked twice: in the log, and in the replies that the clients received.
+//!
 //! `docs/reference/guarantees.md` defines S5.
 
 use std::collections::BTreeMap;
@@ -33,6 +35,7 @@ struct RememberedGrant<'a> {
     step: Step<'a>,
 }
 
+/// Follows the log with a model of the remembered ids, and compares each request's result with that model.
 fn check_log(history: &History, verdict: &mut Verdict) {
     let mut granted = BTreeMap::<&RequestId, RememberedGrant>::new();
     let mut ids_by_permit = BTreeMap::<PermitId, &RequestId>::new();

@@ -1,7 +1,7 @@
 //! Checks that free slots are reused after the faults have healed.
 //!
 //! L6: no request is denied while a slot is free. A crashed holder's slot is free 250 ms after its grace
-//! ends.
+//! ends. The grace is the time for which a slot is kept after its lease has run out.
 //!
 //! L3: no request waits for long while a slot is free. The duration of a leadership handover is not counted.
 //!
@@ -38,7 +38,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
         return;
     };
     if history.applied.is_empty() {
-        // Occupancy can be computed only from the log.
+        // Only the log shows the occupancy, that is, when each slot may have been taken.
         return;
     }
     let recovered_at = healed_at + RECOVERY_TIME;
@@ -106,7 +106,7 @@ fn resources_to_check<'a>(
         match &operation.call.command {
             // A request with alternatives does not wait for any single resource.
             Command::Acquire(acquire) if !acquire.alternatives.is_empty() => {}
-            // A retry may wait for the earlier attempts of its call.
+            // After two attempts without a response from the vendor, a retry may wait although a slot is free.
             Command::Acquire(acquire)
                 if acquire.call_id.is_some_and(|call| unanswered_twice.contains(&call)) => {}
             Command::Acquire(acquire) => by_name.entry(&acquire.resource).or_default().push(operation),

@@ -45,6 +45,7 @@ pub(super) async fn acquire_all(
     let route_finder = RouteFinder::load(node, requests.iter()).await;
     // Parse the requests, using each index as the call's id. An invalid request gets its own error, and does not fail the batch.
     for (index, request) in requests.into_iter().enumerate() {
+        // Start the request's trace span.
         traced.acquire(index as u64, &request);
         let call = parse_request(node, &route_finder, &mut parser, request, timeout);
         match call {
@@ -71,6 +72,7 @@ async fn collect_decisions(batch: &mut Batch, traced: &mut TracedCalls, unsent: 
     // The earliest time at which a granted permit will have used half of its lifetime.
     let mut cancel_waiting_at: Option<Instant> = None;
     loop {
+        // Wait for more answers. At the deadline, cancel the waiting requests once, and keep collecting the other answers.
         let answers = match cancel_waiting_at {
             Some(deadline) => match timeout_at(deadline, batch.next()).await {
                 Ok(answers) => answers,

@@ -69,6 +69,7 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
         return Err(questions::unanswered_error(&open_questions, &plan));
     }
 
+    // `lacks_created_rows`: earlier results list created records that this input lacks, so overwriting would lose their ids.
     let file = ResultsFile::prepare(&args, sheet.is_json(), plan.lacks_created_rows)?;
     let mut sender = Sender { rows: &rows, plan, screen: Screen::new(output), keeps_going: args.keep_going };
     let result_unless_interrupted = tokio::select! {
@@ -152,6 +153,7 @@ fn plan_notes(args: &Args, plan: &Plan) -> Vec<String> {
             format_rows(sent_earlier)
         ));
     }
+    // For these rows, only the input's column `tollgate_state` says that they were sent.
     let only_listed =
         plan.entries_with(Action::SentEarlier).filter(|entry| entry.is_sent_only_according_to_input).count()
             as u64;
@@ -171,7 +173,8 @@ fn plan_notes(args: &Args, plan: &Plan) -> Vec<String> {
     plan_notes
 }
 
-/// The message after Ctrl-C, which says how to continue or cancel the import.
+/// The message after Ctrl-C, which says how to continue or cancel the import. `consumer` is the name under which the import
+/// makes its calls, such as `import/leads`.
 fn interruption_message(consumer: &str, plan: &Plan, keeps_results_for: Duration) -> String {
     let state = match plan.count(Action::Send) {
         0 => "The import keeps running. Run the same command again to get the results.".to_owned(),

@@ -1,4 +1,6 @@
 //! Reads single values from JSON: numbers, enum words, durations and bytes.
+//!
+//! For an invalid value, each method calls `reject`, which records a fault at the field `place` and returns `None`.
 
 use std::{fmt, time::Duration};
 
@@ -20,6 +22,9 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
+
+/// 2^53. Above it, a float cannot represent every integer.
+const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;
 
 impl Reader {
     pub(super) fn value(&mut self, kind: &Kind, json: &Json, place: FieldPath<'_>) -> Option<Value> {
@@ -170,9 +175,8 @@ fn exact_integer(number: &serde_json::Number) -> Option<i128> {
     if let Some(integer) = number.as_i64() {
         return Some(integer.into());
     }
-    // Above 2^53, a float cannot represent every integer.
     let float = number.as_f64()?;
-    let is_exact = float.fract() == 0.0 && float.abs() < 9_007_199_254_740_992.0;
+    let is_exact = float.fract() == 0.0 && float.abs() < EXACT_FLOAT_LIMIT;
     if is_exact { Some(float as i128) } else { None }
 }
 

@@ -1,6 +1,8 @@
 //! Classifies the vendor's response to one attempt, and updates the metrics and the OAuth state accordingly.
 //!
 //! For example, a 401 fails the attempt and marks its access token as rejected, so that the next attempt gets a new token.
+//!
+//! A *grant* here is the proxy's OAuth permission to act for one user or client. It holds the current access token.
 
 use http::Response;
 use tollgate_client::Observation;
@@ -24,9 +26,11 @@ pub fn judge_and_record(
     call: &mut Call,
     response: &Response<Buffered>,
 ) -> Option<(Box<Failure>, AccessTokenStatus)> {
+    // `failed_answer` is the report for the cluster, and is set only if the attempt has failed.
     let (judgement, failed_answer) = read::judge(call, response);
+    let has_rejected_records = judgement.records.is_some();
     // A batch write that only has some rejected records does not count as an error, because such records have their own metric.
-    let has_only_rejected_records = judgement.records.is_some() && failed_answer.is_none();
+    let has_only_rejected_records = has_rejected_records && failed_answer.is_none();
     call.summary.cause = if has_only_rejected_records { Cause::None } else { judgement.verdict.cause };
     call.summary.refused += u32::from(judgement.verdict.cause == Cause::Limit);
     count_records(call, &judgement);
@@ -40,20 +44,20 @@ pub fn judge_and_record(
 /// A call normally gets only one replacement. It gets another if the rejected token was not fresh, but read from storage.
 fn report_to_grant(call: &mut Call, judgement: &Judgement) -> AccessTokenStatus {
     let Judgement { verdict, reach, credential, .. } = judgement;
-    let Some(used) = call.used_token.take() else { return AccessTokenStatus::Unchanged };
+    let Some(used_token) = call.used_token.take() else { return AccessTokenStatus::Unchanged };
     let was_rejected_before = call.rejected_token.is_some();
-    let may_get_replacement = !was_rejected_before || used.is_stored;
+    let may_get_replacement = !was_rejected_before || used_token.is_stored;
     let may_concern_only_this_call = *reach == Reach::Unclear;
     // A new token does not help if the account lacks credit or a permission, or if the vendor rejects it just for this call.
     let is_refresh_useless =
         matches!(credential, Some(CredentialFault::Credit | CredentialFault::Permission))
             || (*credential == Some(CredentialFault::Rejected) && may_concern_only_this_call);
     match verdict.cause {
-        Cause::None | Cause::Call => used.grant.accept(&call.params.endpoint, was_rejected_before),
+        Cause::None | Cause::Call => used_token.grant.accept(&call.params.endpoint, was_rejected_before),
         Cause::Credential if may_get_replacement && !is_refresh_useless => {
             let is_replaced =
-                used.grant.reject(&used.token, &call.params.endpoint, may_concern_only_this_call);
-            call.rejected_token = is_replaced.then_some(used);
+                used_token.grant.reject(&used_token.token, &call.params.endpoint, may_concern_only_this_call);
+            call.rejected_token = is_replaced.then_some(used_token);
             if is_replaced {
                 return AccessTokenStatus::Replaced;
             }

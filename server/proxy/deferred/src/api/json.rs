@@ -20,6 +20,9 @@ use crate::{backlog::Backlog, forecast::Forecast};
 /// The value of a query parameter is hidden if its name contains one of these words.
 const SECRET_WORDS: [&str; 6] = ["key", "token", "secret", "password", "signature", "auth"];
 
+/// The latest time that is shown, about the year 6400. RFC 3339 ends with the year 9999.
+const UNIX_MS_MAX: Millis = 1 << 47;
+
 /// The text of a document. The detour through a `Value` sorts its fields by name.
 pub fn text(document: impl Serialize) -> String {
     serde_json::to_value(document).expect("the API's types are valid JSON").to_string()
@@ -27,6 +30,7 @@ pub fn text(document: impl Serialize) -> String {
 
 pub fn state(state: State) -> CallState {
     match state {
+        // A blocked call waits for an earlier write.
         State::Waiting | State::Blocked => CallState::Waiting,
         State::Sending => CallState::Sending,
         State::Succeeded => CallState::Succeeded,
@@ -154,6 +158,7 @@ pub fn backlog(labels: &BacklogLabels, backlog: &Backlog) -> backlogs::Backlog {
         requests: backlog.requests,
         oldest_age_seconds: backlog.oldest_age.as_secs(),
         ends_in_seconds: backlog.ends_in().map(whole_seconds),
+        // `paused` counts calls, and `pause` gives the reason.
         paused: backlog.paused,
         pause: backlog.pause.clone(),
         warning: backlog.warning.clone(),
@@ -171,10 +176,10 @@ pub fn duplicate(ExistingCall { id, state, consumer, is_erased, difference, .. }
     Answer { id: Some(id.to_string()), state: Some(self::state(state)), earlier, ..Answer::default() }
 }
 
-/// Formats a time as RFC 3339. The time is capped at 2^47 ms (about the year 6400), because the format ends with the year 9999.
+/// Formats a time as RFC 3339.
 pub fn time(unix_ms: Millis) -> String {
-    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms.clamp(0, 1 << 47) as u64))
-        .to_string()
+    let since_epoch = Duration::from_millis(unix_ms.clamp(0, UNIX_MS_MAX) as u64);
+    humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch).to_string()
 }
 
 fn whole_seconds(time: Duration) -> u64 {

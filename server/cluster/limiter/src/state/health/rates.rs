@@ -37,9 +37,9 @@ impl<'a> Rates<'a> {
         let rates_and_periods = limits.filter_map(|(limit, counters)| {
             Some((sustained_rate(&limit.kind)?.saturating_mul(counters), limit.kind.period()?))
         });
-        let (by_limits, period) = rates_and_periods.max().unzip();
+        let (fastest_rate, period) = rates_and_periods.max().unzip();
         let window = period.map_or(WINDOW_DEFAULT, |period| period.clamp(WINDOW_MIN, WINDOW_MAX));
-        Rates { rules, by_limits, window, version }
+        Rates { rules, by_limits: fastest_rate, window, version }
     }
 
     /// The rates for all calls with this key, or for the whole resource if `key` is empty.
@@ -65,8 +65,8 @@ pub(super) fn ramp_duration(pause: Nanos, rules: &FeedbackRules, version: LogVer
     }
 }
 
-/// Builds the schedule by which the rate of grants rises again after the vendor has blocked a limit. Returns `None` for a
-/// concurrency limit, which has no rate.
+/// Builds the schedule by which the rate of grants rises again after the vendor has blocked a limit from `now` until
+/// `begins_at`. Returns `None` if the rise would take no time, and for a concurrency limit, which has no rate.
 ///
 /// The rate starts at a fraction of the limit's sustained rate. It ends at the sustained rate or, if that is higher, at the rate
 /// needed to grant the limit's whole amount during the rise. This matters for slow limits: 1,000 a day is one call in 86 s, so
@@ -78,7 +78,8 @@ pub(crate) fn ramp_of(
     begins_at: ClusterTime,
     now: ClusterTime,
 ) -> Option<Pace> {
-    let lasts = ramp_duration(begins_at.since(now), rules, version);
+    let pause = begins_at.since(now);
+    let lasts = ramp_duration(pause, rules, version);
     if lasts.is_zero() {
         return None;
     }

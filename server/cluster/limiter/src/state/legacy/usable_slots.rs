@@ -35,7 +35,8 @@ const TRY_AFTER: Nanos = Nanos::from_secs(20);
 /// The maximum number of keys, consumers or subjects whose slots adapt.
 const COUNTERS_MAX: usize = 1_000;
 
-/// The counters of one concurrency limit at which the vendor has recently refused calls.
+/// The counters of one concurrency limit at which the vendor has recently refused calls, by *scope value*: the key, consumer
+/// or subject that a counter belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(crate) struct UsableSlots(#[n(0)] CowMap<Label, Adaptation>);
@@ -96,7 +97,7 @@ impl UsableSlots {
         self.0.len() == 0
     }
 
-    /// The number of usable slots and the time until which it holds at most, if the vendor's refusals have lowered it.
+    /// The number of usable slots and the time at which that reduction expires. `None` if the slots are not lowered.
     pub(crate) fn lowered(&self, scope_value: &Label, now: ClusterTime) -> Option<(u32, ClusterTime)> {
         let lowered = self.0.get(scope_value)?.lowered.filter(|lowered| now < lowered.until)?;
         Some((lowered.usable, lowered.until))
@@ -142,12 +143,14 @@ impl UsableSlots {
         adaptation.evidence = adaptation.evidence.saturating_sub(1);
         let has_waited_long = now.since(adaptation.refused_at) >= TRY_AFTER;
         adaptation.lowered.iter_mut().for_each(|lowered| lowered.record_success(has_waited_long));
+        // End the reduction once all defined slots are usable.
         adaptation.lowered.take_if(|lowered| lowered.usable >= defined);
         if adaptation.is_over(now) {
             self.forget(scope_value);
         }
     }
 
+    /// Drops the expired entries if the map is full. Returns whether another entry fits.
     fn make_room(&mut self, now: ClusterTime) -> bool {
         if self.0.len() >= COUNTERS_MAX {
             let lasting = self.0.iter().filter(|(_, adaptation)| !adaptation.is_over(now));
@@ -164,11 +167,14 @@ impl Adaptation {
             && self.lowered.is_none_or(|lowered| lowered.until <= now)
     }
 
+    /// Updates the evidence, and then the slots. Returns whether lowered slots handle the refusal.
     fn record_refusal(&mut self, refusal: &SlotRefusal, now: ClusterTime) -> bool {
+        // Forget an expired reduction and expired evidence.
         self.lowered.take_if(|lowered| lowered.until <= now);
         if self.evidence == 0 || now.since(self.refused_at) > EVIDENCE_LASTS {
             (self.evidence, self.sole_action) = (0, Some(refusal.action.clone()));
         }
+        // Stop blaming a single action if another action is refused too, or if most calls have this action.
         self.sole_action.take_if(|action| action != refusal.action || refusal.is_typical);
         self.refused_at = now;
         if !refusal.is_retry || self.lowered.is_some() {
@@ -178,6 +184,7 @@ impl Adaptation {
             || crate::seeded_bug!("one-refusal-lowers-slots");
         let (before, until) = (self.lowered, now + refusal.recovery);
         self.lowered.iter_mut().for_each(|lowered| lowered.was_refused_last = true);
+        // A trial of more slots is under way while `usable` exceeds `accepted`.
         let (accepted, failed_tries) = match before {
             // This vendor also refuses calls at random, so one refusal does not end a trial.
             Some(tried)

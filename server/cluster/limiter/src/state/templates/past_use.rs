@@ -37,7 +37,7 @@ impl PastUse {
 }
 
 impl ResourceState {
-    /// Stores the dropped limits that are still in use.
+    /// Stores the limits that a change has dropped, if their use has not expired. It counts again if such a limit comes back.
     pub(in crate::state) fn remember_dropped_limits(
         &mut self,
         dropped: impl Iterator<Item = PastUse>,
@@ -74,26 +74,31 @@ impl ResourceState {
         let limit = &self.effective.limits[limit_index];
         let Counters::Rate(counters) = &mut self.limits[limit_index].counters else { return };
         let params = counter_params_of(&self.effective, limit);
-        let past_amounts =
-            past.counters.iter().map(|(value, counter)| (value, counter.used(past.counter_params(), now)));
+        // A limit has one counter for each scope value, such as a key. The empty label stands for the whole resource.
+        let past_amounts = past
+            .counters
+            .iter()
+            .map(|(scope_value, counter)| (scope_value, counter.used(past.counter_params(), now)));
         let whole_resource = [Label::default()];
         let amounts: Vec<_> = if past.limit.scope == limit.scope {
             past_amounts.collect()
         } else {
             // The use cannot be assigned to the new counters, so each of them counts all of it.
             let total = past_amounts.map(|(_, used)| used).fold(0, u64::saturating_add);
-            let values = if limit.scope == Scope::Key { &self.effective.keys[..] } else { &whole_resource };
-            values.iter().map(|value| (value, total)).collect()
+            let scope_values =
+                if limit.scope == Scope::Key { &self.effective.keys[..] } else { &whole_resource };
+            scope_values.iter().map(|scope_value| (scope_value, total)).collect()
         };
 
-        for (value, used) in amounts {
-            let counted = counters.get(value).map_or(0, |counter| counter.used(params, now));
+        for (scope_value, used) in amounts {
+            let counted = counters.get(scope_value).map_or(0, |counter| counter.used(params, now));
             let missing = used.min(limit.kind.amount()).saturating_sub(counted);
             if missing > 0 {
-                let counter = counters.get_or_insert(value, || RateCounter::fresh(params, now));
+                let counter = counters.get_or_insert(scope_value, || RateCounter::fresh(params, now));
                 // An ordinary debit would start a first-request window now, although the start of the vendor's window is unknown.
                 // `debit_carried` avoids that. Log versions before 5 always made an ordinary debit.
-                if version >= LogVersion::EDITS_PRESERVE_USAGE && counted == 0 {
+                let supports_carried_use = version >= LogVersion::EDITS_PRESERVE_USAGE;
+                if supports_carried_use && counted == 0 {
                     counter.debit_carried(params, missing, now);
                 } else {
                     counter.debit(params, missing, now);
@@ -104,6 +109,7 @@ impl ResourceState {
 }
 
 /// Whether no new limit inherits the counters of the old limit at `old_index`.
+/// `predecessors` has, for each new limit, the index of the old limit whose counters it inherits.
 pub(in crate::state) fn is_removed(old_index: usize, predecessors: &[Option<usize>]) -> bool {
     !predecessors.contains(&Some(old_index))
 }

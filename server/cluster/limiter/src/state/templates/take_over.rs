@@ -7,6 +7,8 @@
 //! *Use* is the amount of a limit that has been consumed. An *override* is a definition of its own for a resource that was
 //! created from a template (an *instance*). A new limit's *predecessor* is the old limit whose counters it inherits. A new limit
 //! without a predecessor is taken to *replace* the old limits that the change removes.
+//!
+//! The *written* definition is the owner's. The *effective* definition is the enforced one, and may have lower amounts.
 
 use std::mem;
 
@@ -57,14 +59,19 @@ impl ResourceState {
         // With inherited counters, an enlarged token bucket would not start full.
         if !self.has_permits() && self.in_use_for(now).is_zero() {
             for (limit, predecessor) in definition.limits.iter().zip(&mut predecessors) {
-                predecessor
-                    .take_if(|old_index| self.written_definition().limits[*old_index].kind != limit.kind);
+                if let Some(old_index) = *predecessor
+                    && self.written_definition().limits[old_index].kind != limit.kind
+                {
+                    *predecessor = None;
+                }
             }
         }
         predecessors
     }
 
     /// Debits each new or changed limit with the use of the old and the dropped limits that counted the same calls.
+    ///
+    /// `counts_against` compares the limits. If the old limit is replaced, it also accepts a shorter period and some other scopes.
     fn debit_changed_limits(
         &mut self,
         old_uses: &[(usize, PastUse)],

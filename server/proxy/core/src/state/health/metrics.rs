@@ -57,10 +57,10 @@ impl StatusClass {
     }
 }
 
-/// The number of variants of `Source`.
+/// The number of variants of `Source`, which says where a response comes from, such as the vendor or the cache.
 const SOURCES: usize = 6;
 
-type ByResource<M> = Family<[(&'static str, String); 1], M, fn() -> M>;
+type ByResource<M> = Family<ResourceLabel, M, fn() -> M>;
 /// Counters by resource, source and status class.
 type Calls = Family<(ResourceLabel, [(&'static str, &'static str); 2]), Counter>;
 /// Counters by resource, source and exact status.
@@ -81,7 +81,7 @@ pub struct Metrics {
     pub cache_bytes: Gauge,
 }
 
-/// The metrics of one upstream.
+/// The metrics of one upstream (a configured vendor API). Its `name` is the value of the label `resource`.
 pub struct Counts {
     pub name: Arc<str>,
     calls: Calls,
@@ -165,7 +165,7 @@ impl Metrics {
         }
     }
 
-    /// Sets the gauges of each resource from its backlog and health. Removes those of resources that are no longer served.
+    /// Sets the gauges of each resource from its waiting calls and health. Removes those of resources that are no longer served.
     pub fn set_gauges(&self, resources: impl Iterator<Item = (String, Backlog, bool)>) {
         let mut previous = self.with_gauges.lock();
         let mut current = BTreeSet::new();
@@ -222,8 +222,8 @@ impl Counts {
         counter.inc();
         // Leave a call that was only stored out of the recent calls. It is counted later, when it is sent to the vendor.
         if source != Source::Store {
-            let is_cached = matches!(source, Source::Cache | Source::Coalesced | Source::Skipped);
-            self.recent.count(is_cached);
+            let reuses_response = matches!(source, Source::Cache | Source::Coalesced | Source::Skipped);
+            self.recent.count(reuses_response);
         }
         if let Some(failure) = failure {
             self.count_failure(source, failure);
