@@ -34,6 +34,7 @@ pub(super) enum SimEvent {
     /// The replica's timer for queued requests fires.
     WakeReplica(ProcessId),
     DiskSynced(ProcessId),
+    /// The snapshot that ends at this log index becomes durable.
     SnapshotSaved(ProcessId, u64),
     PeerMessageArrived {
         from: NodeId,
@@ -57,9 +58,12 @@ pub(super) enum SimEvent {
     VendorRequestArrived {
         client: usize,
         request: Box<VendorRequest>,
+        /// Whether a latency spike has delayed the request.
         is_late: bool,
     },
+    /// The simulated operator starts its next call, if it can.
     WakeOperator,
+    /// A task enters the operator's queue.
     OperatorTask(Box<OperatorTask>),
     /// All faults end.
     Heal,
@@ -67,7 +71,9 @@ pub(super) enum SimEvent {
     SetCatchUpTarget,
     /// Records each member's applied index, to be compared with that target.
     RecordCatchUp,
+    /// The leader gives up leadership in this way.
     HandOver(Handover),
+    /// An event for a machine that has no node id yet.
     Discovery(Box<DiscoveryEvent>),
     /// The nodes exchange handshakes with the machine at this address, which has another cluster's disk.
     ContactForeignNode(String),

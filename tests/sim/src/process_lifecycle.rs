@@ -27,8 +27,9 @@ impl Simulation {
         if !rates.is_empty() {
             clock.set_drift_ppm(self.now, rates[id as usize % rates.len()]);
         }
+        // The incarnation is the random number that identifies the node's data directory.
         let incarnation = self.random.seed();
-        // A node that joins later always runs the latest version.
+        // The first nodes may run an older release until they are upgraded. A node that joins later runs the latest version.
         let log_version = if self.scenario.begins_outdated && self.now == Nanos::ZERO {
             self.scenario.outdated_log_version()
         } else {
@@ -89,6 +90,7 @@ impl Simulation {
         if startup.is_from_snapshot {
             self.coverage.hit("node restarted from a snapshot");
             self.hit_if_template_is_changing(id, "node restarted during a change of a template");
+            // Record the instances of templates that the snapshot has restored.
             self.record_instances(id);
         }
         self.trace.log(self.now, || format!("node {id} starts"));

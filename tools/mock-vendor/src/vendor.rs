@@ -41,6 +41,7 @@ pub struct Vendor {
 }
 
 struct State {
+    /// Enforces the vendor's limits, and supplies each call's cost and response headers.
     account: Box<dyn Account>,
     in_flight: InFlightCalls,
     ledger: Ledger,
@@ -79,6 +80,7 @@ impl Vendor {
         self.began.elapsed()
     }
 
+    /// Makes the vendor enforce lower limits than it documents.
     pub fn tighten(&self, tightening: Tightening) {
         self.state.lock().account.tighten(tightening);
     }
@@ -173,7 +175,8 @@ impl State {
     /// Adds the call to the ledger, and returns its index there.
     fn record(&mut self, request: &CallRequest, at: Duration, answer: Verdict) -> usize {
         let ended = (answer != Verdict::Accepted).then_some(at);
-        let late = request.before.and_then(|deadline| wall_clock().duration_since(deadline).ok());
+        let arrival_deadline = request.before;
+        let late = arrival_deadline.and_then(|deadline| wall_clock().duration_since(deadline).ok());
         let call = Call {
             at,
             ended,
@@ -186,6 +189,7 @@ impl State {
         self.ledger.calls.len() - 1
     }
 
+    /// How long the call runs: the time that the request asks for, or else a random time within the vendor's latency.
     fn sample_latency(&mut self, request: &CallRequest) -> Duration {
         request.takes.unwrap_or_else(|| {
             let spread = *self.latency.end() - *self.latency.start();

@@ -191,6 +191,7 @@ enum RenewalTask {
 }
 
 impl RenewalTask {
+    /// Spawns an unstarted task on the client's `control` runtime, where it never waits behind permit requests.
     fn start(&mut self) {
         if let RenewalTask::Unstarted { renewal, first_period } = mem::replace(self, RenewalTask::Stopped) {
             let runtime = renewal.client.runtimes().control.clone();
@@ -241,7 +242,8 @@ impl Renewal {
                 .deadline(end.left());
             match renewal.send().await {
                 Ok(renewed) => {
-                    return Some(LeasePeriod { starts_at: renewed.requested_at, duration: renewed.message });
+                    let granted_lease = renewed.message;
+                    return Some(LeasePeriod { starts_at: renewed.requested_at, duration: granted_lease });
                 }
                 Err(
                     error @ (Error::PermitEnded { .. } | Error::NotFound { .. } | Error::Conflict { .. }),

@@ -2,6 +2,8 @@
 //! "Start-time fair queueing").
 //!
 //! A line holds the requests that one limit or other obstacle blocks. A consumer is a named user of the resource, such as `sync`.
+//! A flow is a group of one consumer's requests that have the same priority and use the same counters. Only its first request
+//! waits in a line. An `Arrival` is a request's unique position in the order of arrival.
 //!
 //! Each consumer has a tag, the virtual time at which its next request starts. The smallest tag is served first. A grant advances
 //! the consumer's tag by the request's cost divided by the consumer's weight, so shares are measured by cost. Virtual time is the
@@ -53,7 +55,7 @@ pub(crate) struct FairOrder {
 #[derive(Debug, Default)]
 struct ConsumerShare {
     tag: Tag,
-    /// The consumer's flows (groups of similar requests) in this wait line, by the arrival of each flow's first request.
+    /// The consumer's flows in this wait line, by the arrival of each flow's first request.
     flows: BTreeMap<Arrival, FlowId>,
 }
 
@@ -75,7 +77,7 @@ pub(crate) enum Seniority {
 }
 
 impl FairOrder {
-    /// The flow (group of similar requests) to serve next, and its position in the fair order.
+    /// The flow to serve next, and its position in the fair order.
     pub fn first(&self) -> Option<(FairRank, FlowId)> {
         let (tag, arrival, consumer) = self.order.first()?;
         let flow = self.shares.get(consumer)?.flows.get(arrival)?;
@@ -87,7 +89,7 @@ impl FairOrder {
         FairRank { tag: self.start_tag(consumer, seniority), arrival }
     }
 
-    /// Adds a flow (group of similar requests) to the fair order.
+    /// Adds a flow to the fair order.
     pub fn insert(&mut self, consumer: &Label, arrival: Arrival, flow: FlowId, seniority: Seniority) {
         let tag = self.start_tag(consumer, seniority);
         self.update_share(consumer, |share| {
@@ -103,14 +105,14 @@ impl FairOrder {
         self.update_share(consumer, |share| share.tag = tag);
     }
 
-    /// Removes the consumer's flow (group of similar requests) whose first request arrived at `arrival`.
+    /// Removes the consumer's flow whose first request arrived at `arrival`.
     pub fn leave(&mut self, consumer: &Label, arrival: Arrival) {
         self.update_share(consumer, |share| {
             share.flows.remove(&arrival);
         });
     }
 
-    /// Updates the position of a flow (group of similar requests) after its first request has changed from `old` to `new`.
+    /// Updates the position of a flow after its first request has changed from `old` to `new`.
     pub fn replace_head(&mut self, consumer: &Label, old: Arrival, new: Arrival) {
         self.update_share(consumer, |share| {
             if let Some(flow) = share.flows.remove(&old) {

@@ -4,7 +4,8 @@
 //! Metrics and reports use the resulting `Snapshot`, so they never wait for the store.
 //!
 //! A *line* is a queue of deferred calls that wait for the same limits. A *dead letter* is a call that has ended in the state
-//! `failed` or `unknown`. A *long limit* has a period of at least five minutes, such as a daily quota.
+//! `failed` or `unknown`. A *long limit* has a period of at least five minutes, such as a daily quota. An *open* call has not
+//! finished. An *upstream* is a vendor API that this proxy serves.
 
 use std::{
     cmp::Reverse,
@@ -61,7 +62,7 @@ pub struct Backlog {
     /// Why one of the paused lines is paused.
     pub pause: Option<Problem>,
     pub warning: Option<String>,
-    /// A sentence that names the limit, budget or hold for which a line waits.
+    /// A sentence that names the cause of a line's wait, such as a limit or a budget.
     pub waits_for: Option<String>,
     /// At most `LETTERS_PER_UPSTREAM` lines, which is enough to fill a report.
     lines_with_dead_letters: Vec<LineId>,
@@ -81,7 +82,9 @@ pub struct Snapshot {
     pub(crate) with_long_limits: Vec<String>,
     /// How full the store is, from 0 to 1.
     pub(crate) used_share: f64,
+    /// The number of results that are still to be delivered by a callback.
     pub(crate) pending_callbacks: u64,
+    /// The number of pending callbacks that have failed at least three times.
     failing_callbacks: u64,
 }
 
@@ -286,6 +289,7 @@ impl Deferred {
     /// Keeps warnings from naming a rate-limited call that has finished. This proxy is not notified if an operator cancels such a
     /// call or another proxy finishes it, so this checks the store.
     async fn forget_finished_rate_limited_calls(&self) -> tollgate_store::Result<()> {
+        // Each recently active line has a history of its successes and failures in memory.
         let histories: Vec<_> = self.histories.lock().values().cloned().collect();
         for history in histories {
             // A warning names either the oldest rate-limited call that blocks later writes, or the oldest of all.

@@ -5,7 +5,7 @@
 //! until the fastest successful call would have ended, unless the slot expires first. While two attempts of a call hold
 //! slots, a retry gets no slot. [`reuse`](super::reuse) checks that the slot is freed in time.
 //!
-//! `docs/reference/guarantees.md` defines S2.
+//! `docs/reference/guarantees.md` defines S2: no more slots are held than exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ const SERVED_CALLS_MIN: usize = 8;
 
 /// The time for which an unanswered call keeps its slot.
 pub(super) struct Hold {
-    call: Option<CallId>,
+    /// The id that all attempts of the call share.
+    call_id: Option<CallId>,
     /// The log position of the release.
     released_at: LogPosition,
     /// The earliest end of the hold.
@@ -44,6 +45,7 @@ impl Hold {
 
 /// Checks the history for the properties that this module describes.
 pub fn check(history: &History, verdict: &mut Verdict) {
+    // Check only the resource whose workers call the simulated vendor.
     let Some((name, _)) = &history.account else { return };
     let resource = first_definition(history, name);
     let Some((_, concurrency)) = resource.and_then(only_concurrency_limit) else { return };
@@ -56,8 +58,10 @@ pub fn check(history: &History, verdict: &mut Verdict) {
         };
 
         // The slot's previous holder must not still hold it.
-        let previous_holder =
-            grant.slots.first().and_then(|slot| last_permit_by_slot.insert(slot.index, grant.permit));
+        let previous_holder = match grant.slots.first() {
+            Some(slot) => last_permit_by_slot.insert(slot.index, grant.permit),
+            None => None,
+        };
         if previous_holder
             .and_then(|permit| holds.get(&permit))
             .is_some_and(|hold| hold.is_in_force_at(&step))
@@ -70,9 +74,10 @@ pub fn check(history: &History, verdict: &mut Verdict) {
         }
 
         // A retry must wait while two earlier attempts of its call hold slots.
-        let call = step.acquire().and_then(|acquire| acquire.call_id);
-        if call.is_some()
-            && holds.values().filter(|hold| hold.call == call && hold.is_in_force_at(&step)).count() >= 2
+        let call_id = step.acquire().and_then(|acquire| acquire.call_id);
+        if call_id.is_some()
+            && holds.values().filter(|hold| hold.call_id == call_id && hold.is_in_force_at(&step)).count()
+                >= 2
         {
             verdict.add_violation(
                 "S2",
@@ -91,9 +96,11 @@ pub(super) fn calls_unanswered_twice(history: &History) -> BTreeSet<CallId> {
         if let Command::Release(release) = step.command
             && release.unanswered
             && let Some(call) = release.call_id
-            && !once.insert(call)
         {
-            twice.insert(call);
+            let is_first_time = once.insert(call);
+            if !is_first_time {
+                twice.insert(call);
+            }
         }
     }
     twice
@@ -128,7 +135,7 @@ pub(super) fn holds(
             };
             holds.insert(
                 release.permit,
-                Hold { call: release.call_id, released_at: step.log_position, earliest_end, latest_end },
+                Hold { call_id: release.call_id, released_at: step.log_position, earliest_end, latest_end },
             );
         } else if release.outcome == CallOutcome::Ok {
             served.push(ServedCall { endpoint: call.endpoint, duration: now.since(call.granted_at) });

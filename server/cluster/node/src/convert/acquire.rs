@@ -36,7 +36,7 @@ pub struct AcquireParser {
 }
 
 impl AcquireParser {
-    /// Creates a parser for the requests of a worker with this session.
+    /// Creates a parser for the requests of one worker. `session` identifies the worker, if it has named its session.
     pub fn new(session: Option<SessionId>) -> AcquireParser {
         AcquireParser { previous: None, session }
     }
@@ -163,7 +163,8 @@ fn parse_wait(
     Some(Wait { max_wait: max_wait.min(waited_for + queue_wait_max), waited_for })
 }
 
-/// Parses all fields of a permit request except its request id.
+/// Parses all fields of a permit request except its request id. `visible` normalises a name, so that names that look equal are
+/// equal.
 fn parse_acquire(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Option<Acquire> {
     let resource = fields.name("resource", ResourceName::new(&visible(&request.resource)));
     let operation = fields.name("operation", Label::new(&visible(&request.operation)));
@@ -191,6 +192,7 @@ fn parse_acquire(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Opt
         request_id: None,
         alternatives: alternatives?,
         coalesce_key,
+        // The team comes from the current request's access token.
         team: bearer::team(),
         endpoint: endpoint?,
         // `grpc/routes.rs` sets this later, if it derives fields from the call's URL path.

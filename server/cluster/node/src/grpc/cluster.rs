@@ -76,6 +76,7 @@ impl Cluster {
         Cluster { node }
     }
 
+    /// The leader that this node knows. Its address is empty if it is unknown, or if clients should not move to the leader.
     fn leader(&self) -> Option<v1::GetLeaderResponse> {
         let status = self.node.status.borrow();
         let leader_id = status.leader?;
@@ -172,6 +173,7 @@ impl Cluster {
         }
     }
 
+    /// Sends a change of the members or the leadership to the leader. A reply of another type is a `mismatch`, an internal error.
     async fn change(&self, call: Call, timeout: Duration) -> Result<MemberChange, Failure> {
         match self.node.router.call(call, timeout).await? {
             Reply::Changed(change) => Ok(change?),

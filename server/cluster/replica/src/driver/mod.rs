@@ -51,6 +51,9 @@ const APPLIED_AT_ONCE_BYTES: usize = 1 << 20;
 /// Ticks between two checks of the free space of the disk.
 const DISK_CHECK_TICKS: u64 = 20;
 
+/// Sends batches to the log writer.
+type Batches = Sender<WriteBatch>;
+
 /// How a node starts when its data directory is empty. A node that has data continues from its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Beginning {
@@ -142,6 +145,8 @@ impl Driver {
     }
 
     /// Waits for the next event. The timer tick is checked first, so that other events cannot starve it on a busy node.
+    ///
+    /// `wake::batched` delays a wake-up until the sending thread has run its other ready tasks, so that their items arrive together.
     async fn wait_for_wakeup(&mut self) -> Wakeup {
         // While the replica cannot accept more calls, leave them in the bounded channel from `ReplicaHandle`.
         let has_room = self.replica.has_room();
@@ -154,6 +159,7 @@ impl Driver {
                 Wakeup::Stored(stored.unwrap_or(Stored::Failed(Fatal::LogWriterGone)))
             }
             Some(event) = self.inbox.peer_events.recv() => Wakeup::Event(Event::Peer(event)),
+            // A client has gone, and has left a request or a permit behind.
             Some(abandoned) = wake::batched(self.inbox.abandoned.recv()) => Wakeup::Event(abandoned.into()),
             // `select!` evaluates this expression even if the branch is disabled, but then never waits for it.
             () = clock::sleep_until(queue_due_at.unwrap_or_default()), if queue_due_at.is_some() => Wakeup::WaitingQueueDue,
@@ -302,6 +308,3 @@ async fn shutdown_requested(shutdown: &mut Option<oneshot::Receiver<()>>) -> Wak
         Err(_) => Wakeup::ShutdownSenderDropped,
     }
 }
-
-/// Sends batches to the log writer.
-type Batches = Sender<WriteBatch>;

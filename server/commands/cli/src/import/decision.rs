@@ -3,6 +3,9 @@
 //! Users run `tollgate import` repeatedly on the same file, and a rerun must not create a record twice or pay for a lookup
 //! twice. Three sources can show that a row was sent before: the proxy's stored calls, the input itself if it is the results
 //! file of an earlier run (`listed`), and other results files (`archived`).
+//!
+//! A row's *key* is the idempotency key by which the proxy finds an earlier call. Two requests share a key only if they are the
+//! same, unless the user chooses the key with `--key`.
 
 use tollgate_import::ListedState;
 use tollgate_proxy_api::{calls::CallState, imports::CallKind};
@@ -95,7 +98,7 @@ pub enum Risk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Certain(Action),
-    /// The row is sent if the user agrees. `safe` is the other choice.
+    /// The row is sent if the user agrees. Otherwise the run takes the action `safe`.
     Ask {
         risk: Risk,
         safe: Action,
@@ -111,7 +114,8 @@ impl RowHistory {
         }
     }
 
-    /// The call that holds the row's key, if the vendor has performed it or may yet perform it.
+    /// The stored call, if the vendor has performed it or may yet perform it. `related_call` narrows this result, and
+    /// `identical_call` narrows it further.
     pub fn effective_call(&self) -> Option<StoredCall> {
         self.stored_call.filter(|stored_call| !stored_call.has_failed_or_is_stuck())
     }

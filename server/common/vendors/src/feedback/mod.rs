@@ -7,6 +7,8 @@
 //! | outcome | For the limiter: how the call ended, such as `Ok` or `Throttled`. |
 //! | answer | For the limiter: the report's figures, bounded in size. |
 //! | verdict | For the client: whether the vendor performed the call, and why it failed. This decides about a retry. |
+//! | blame | For the client: whether the key (the vendor credential) or the call itself has caused a client error. |
+//! | preset | The description of one vendor's API, which says how to read its responses. |
 
 mod parsed_response;
 
@@ -221,7 +223,8 @@ fn capped_wait(wait: Duration) -> Nanos {
     Nanos(u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)).min(VendorAnswer::LONGEST_WAIT)
 }
 
-/// Lengthens a wait by up to 10%. See [`FeedbackContext::jitter`].
+/// Lengthens a wait by up to 10%, so that workers that were refused together do not retry together. `jitter` is a random
+/// number from 0 to 1,000.
 fn with_jitter(wait: Nanos, jitter: u64) -> Nanos {
     // Each unit of `jitter` adds 0.01 %.
     let extra_nanos = wait.0 / 10_000 * jitter.min(1_000);

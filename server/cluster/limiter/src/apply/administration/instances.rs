@@ -2,7 +2,8 @@
 //!
 //! A *template* is a definition with a name like `hubspot/*`. The first request for `hubspot/acme` creates an *instance* of it: a
 //! resource with the template's limits and its own counters. An *override* is an explicit definition for such a name. An instance
-//! *follows* a change of its template by applying that change to its own state.
+//! *follows* a change of its template by applying that change to its own state. A state's `effective` field is the definition
+//! by which it grants permits.
 //!
 //! **Invariant:** a name that a template matches behaves in the same way whether or not its instance exists. A command that needs
 //! the instance creates it, in the same log entry. A query answers from a new instance that it does not store. An instance is
@@ -32,6 +33,7 @@ impl Limiter {
     /// The template of the instance `name`, whether or not that instance exists yet. `None` for an explicitly defined resource,
     /// including an override and a template.
     pub fn template_of(&self, name: &ResourceName) -> Option<&ResourceName> {
+        // Skip the lookups if the cluster has neither a template nor an instance.
         if self.templates.are_unused() {
             return None;
         }
@@ -220,7 +222,8 @@ impl Limiter {
 
     /// Records a change of a template for its instances to follow.
     pub(crate) fn queue_template_change(&mut self, template: &ResourceName, event: TemplateEvent) {
-        // Give the change the next sequence number. For a new definition, the caller has already incremented the counter.
+        // Despite its name, `definitions_stored` numbers all changes of templates as well as definitions. For a new definition,
+        // the caller has already incremented it.
         if !matches!(event, TemplateEvent::Defined(_)) {
             self.definitions_stored += 1;
         }
@@ -304,10 +307,10 @@ impl Limiter {
         let mut state = stored.clone();
         let newest_permit = PermitId(self.permits_granted);
         let pending = self.templates.pending_for(&state);
-        let followed = pending.map(|change| {
-            state.apply_template_change(change, &self.permits, newest_permit, self.log_version)
-        });
-        match followed.collect::<Option<Vec<_>>>() {
+        let closed_circuits: Option<Vec<_>> = pending
+            .map(|change| state.apply_template_change(change, &self.permits, newest_permit, self.log_version))
+            .collect();
+        match closed_circuits {
             Some(closed_circuits) => {
                 self.store_resource(state);
                 self.note_circuit_changes(closed_circuits.into_iter().flatten());

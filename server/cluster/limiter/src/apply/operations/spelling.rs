@@ -1,5 +1,7 @@
 //! Corrects the letter case of an operation to match its resource's definition, such as `Search` to `search`. The leader does
 //! this before a request is decided or logged, so `apply` can compare operations exactly.
+//!
+//! An *operation* is a request's name for its kind of call. A definition refers to operations by patterns, such as `search/**`.
 
 use std::borrow::Cow;
 
@@ -14,7 +16,7 @@ use crate::{
 pub enum Spelling {
     /// The operation needs no correction and no warning about its spelling.
     AsDefined,
-    /// The operation differs from the definition in letter case. Holds the defined spelling.
+    /// The operation differs from the definition in letter case. Holds the corrected operation, to be used instead.
     Defined(Label),
     /// The resource does not know the operation, and this should be reported. Holds the likely intended operation, if any.
     Unknown(Option<Label>),

@@ -1,5 +1,9 @@
 //! Determines in which wait line a denied request waits, and when to check it again. A wait line is the part of the queue that
 //! holds the requests blocked by one cause, such as one limit.
+//!
+//! A *key* names one of the resource's vendor credentials. A request with an empty key accepts any key. A *gate* is shut while
+//! something other than a limit blocks the call, such as a pause or a disabled key. Such a request waits in `Line::Throttled`
+//! for a circuit breaker, a reduced rate or the pause of a group of calls, and otherwise in `Line::Gate`.
 
 use super::line::Line;
 use crate::{
@@ -26,7 +30,7 @@ const RECHECK_INTERVAL: Nanos = Nanos::from_millis(100);
 /// What blocks a denied request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// The wait line that the request joins, which holds the requests that are blocked by the same cause.
+    /// The wait line that the request joins.
     pub line: Line,
     /// How long until the queue should check the blocked request again. This is the exact time until it can be granted, if no
     /// other command arrives. It may be shorter in cases where a release would not trigger a check. `None` if only an operator
@@ -35,10 +39,9 @@ pub struct Obstacle {
 }
 
 impl Limiter {
-    /// For a request that this limiter denied at the time `stamp`, returns its wait line (the part of the queue for requests that
-    /// are blocked by the same cause), and when that line may be unblocked.
+    /// For a request that this limiter denied at the time `stamp`, returns its wait line, and when that line may be unblocked.
     pub fn obstacle(&self, stamp: Stamp, denial: &Denial, acquire: &Acquire) -> Obstacle {
-        // Handle a retry that waits for earlier attempts of its call to free their slots.
+        // Handle a retry that waits for earlier attempts of its call to free their slots. Only retries have a `call_id`.
         if let Some(call) = acquire.call_id
             && denial.reason == DenialReason::CallUnderWay
             && let Some(wait) = self.retry_waits_for(acquire, self.now.max(stamp).cluster)
@@ -46,8 +49,8 @@ impl Limiter {
             return Obstacle { line: Line::Retry { call }, frees_in: Some(wait) };
         }
         // A request may list alternative resources. Continue with the one that the denial is about.
-        let choice = acquire.choice(denial.alternative);
-        let acquire = choice.as_deref().unwrap_or(acquire);
+        let denied_request = acquire.choice(denial.alternative);
+        let acquire = denied_request.as_deref().unwrap_or(acquire);
         let mut obstacle = self.basic_obstacle(denial, acquire);
         let is_key_unavailable =
             matches!(&obstacle.line, Line::Gate { budget: None, .. } | Line::Throttled { .. });
@@ -199,7 +202,7 @@ fn throttled_line(blocked_key: &Label, calls: Option<&CallScope>, requested_key:
     Line::Throttled { calls }
 }
 
-/// Moves a request that accepts any key to a separate wait line (part of the queue) if the vendor has refused its kind of call on
+/// Moves a request that accepts any key to a separate wait line if the vendor has refused its kind of call on
 /// one of the keys. For example, if searches are refused on key A, a search that waits for key B must not block other calls that
 /// could use key A.
 fn separate_if_refused_on_a_key(

@@ -36,6 +36,7 @@ impl Links {
 
     /// Rewrites the links in the XML elements that the preset names. Returns `None` if nothing changes.
     pub fn rewrite_xml(&self, xml: &str) -> Option<String> {
+        // The XML is not parsed. Each piece after a `<` holds one tag and the text that follows it.
         let mut elements = Vec::new();
         for element in xml.split('<') {
             elements.push(self.rewrite_element(element).map_or(Cow::Borrowed(element), Cow::Owned));
@@ -84,6 +85,7 @@ impl Links {
         // `/V2/x` is below the path `/V2`, but `/V20/x` is not.
         let is_below = |rest: &&str| rest.is_empty() || rest.starts_with(['/', '?', '#']);
         match target.strip_prefix(self.origin.path()).filter(is_below) {
+            // `base` is empty for a link without a host if `base_url` has no path. Such a link must still begin with a slash.
             Some(rest) if base.is_empty() && !rest.starts_with('/') => format!("/{rest}"),
             Some(rest) => format!("{base}{rest}"),
             None => format!("{}://{}{target}", self.origin.scheme(), self.origin.authority()),

@@ -15,6 +15,9 @@ use crate::{
 };
 
 /// Debits the request from each limit that has room for it, and adds the debits and the slots to `new_permit`.
+///
+/// A `Demand` is the amount that the request needs from one limit. In a granted request, only a shadow limit, which is counted but
+/// not enforced, can lack room.
 pub(super) fn debit_limits(
     state: &mut ResourceState,
     consumer: &Label,
@@ -29,9 +32,9 @@ pub(super) fn debit_limits(
     for demand in demands.iter().filter(|demand| demand.fits) {
         let kind = &definition.limits[demand.limit].kind;
         let params = counter_params_of(definition, &definition.limits[demand.limit]);
-        let LimitState { id: limit, counters, shares, by_consumer, reported, by_others, .. } =
+        let LimitState { id, counters, shares, by_consumer, reported, by_others, .. } =
             &mut limits[demand.limit];
-        let limit = *limit;
+        let limit_id = *id;
         let scope_value = &demand.scope_value;
         // Update the records of what the vendor has reported about this limit, and of its use by programs outside Tollgate.
         if let Some(reported) = reported.get_mut() {
@@ -50,9 +53,10 @@ pub(super) fn debit_limits(
                 let budget = budget_context.map(|budget_context| {
                     Box::new(budget_context.debit(whole, shares, by_consumer, demand, now))
                 });
+                // A permit without a record ends at once, so no release can correct its debits.
                 if new_permit.needs_record {
                     new_permit.debits.push(Debited {
-                        limit,
+                        limit: limit_id,
                         scope_value: scope_value.clone(),
                         debit,
                         budget,
@@ -70,7 +74,7 @@ pub(super) fn debit_limits(
                     budget_context.hold(shares, demand, permit, now.cluster, reclaim_at)
                 });
                 new_permit.holds.push(Hold {
-                    limit,
+                    limit: limit_id,
                     scope_value: scope_value.clone(),
                     index,
                     kept_for,
@@ -82,6 +86,8 @@ pub(super) fn debit_limits(
 }
 
 /// Sets a rate counter's assumptions about whether and when the call that was just debited reaches the vendor.
+///
+/// The latest log version takes all three steps. The version checks keep the results of older log entries unchanged.
 fn set_arrival_expectations(
     counter: &mut RateCounter,
     params: CounterParams,

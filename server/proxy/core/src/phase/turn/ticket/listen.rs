@@ -3,6 +3,8 @@
 //! A vendor usually finishes such a call, so only its response shows when the call's concurrency slots are really free. The proxy
 //! waits for that response in the background until the permit's lease ends. If none arrives, it drops the permits, which tells
 //! the cluster that the call went unanswered.
+//!
+//! A [`Ticket`] holds a call's permit, and the details that are needed to release it.
 
 use std::{future::pending, mem, pin::Pin, time::Duration};
 
@@ -53,15 +55,16 @@ impl<'c> InFlight<'c> {
     ///
     /// The proxy does not listen to a call whose response would be cached, because identical calls are waiting for its release.
     fn start_listening(&mut self, why: Abandoned) -> bool {
+        // `is_unanswered` is true while the vendor may be working on a call that holds slots.
         let may_still_respond = self.ticket.is_unanswered && self.call.upload.is_complete();
         if !may_still_respond || self.ticket.is_for_cache {
             return false;
         }
         let Ok(runtime) = Handle::try_current() else { return false };
-        let Some(own) = self.ticket.stop_renewing(self.call.id()) else { return false };
+        let Some(main) = self.ticket.stop_renewing(self.call.id()) else { return false };
         // A batch has further permits, one for each other group of its parts.
         let groups = self.ticket.earlier_groups.iter_mut();
-        let groups: Vec<_> = groups.filter_map(|group| group.stop_renewing(NO_CALL_ID)).collect();
+        let group_permits: Vec<_> = groups.filter_map(|group| group.stop_renewing(NO_CALL_ID)).collect();
         // Move the response future to the task, and leave a placeholder.
         let response = mem::replace(&mut self.response, Box::pin(pending()));
         let preset_name = self.ticket.preset_name.clone();
@@ -79,12 +82,12 @@ impl<'c> InFlight<'c> {
             let response = tokio::select! {
                 biased;
                 response = response => response,
-                () = own.permit.lost() => return,
+                () = main.permit.lost() => return,
             };
             let Ok((head, _)) = response.map(Response::into_parts) else { return };
-            own.release_with_feedback(&head, &preset_name, may_hide_errors).detach();
-            for group in groups {
-                group.release(head.status).detach();
+            main.release_with_feedback(&head, &preset_name, may_hide_errors).detach();
+            for permit in group_permits {
+                permit.release(head.status).detach();
             }
         });
         true
@@ -143,7 +146,8 @@ impl UnansweredPermit {
 }
 
 impl Ticket {
-    /// Takes the permit out of the ticket, and lets its lease run out.
+    /// Takes the permit out of the ticket, and lets its lease run out. `None` if the permit is already gone, or if the ticket has
+    /// only a share of a prefetched permit, which needs no release.
     fn stop_renewing(&mut self, call_id: String) -> Option<UnansweredPermit> {
         let permit = self.permit.take_own()?;
         permit.stop_renewing();
