@@ -1,4 +1,7 @@
 //! Simulates power failures: of one machine, of all machines, or at a critical moment.
+//!
+//! A fault for a critical moment stays *pending* until that moment comes. It is dropped if the simulation `is_healed` by then,
+//! which means that all faults have ended.
 
 use tollgate_replica::members::NodeId;
 
@@ -47,9 +50,8 @@ impl Simulation {
     /// Triggers a pending [`super::faults::Fault::CrashDuringSnapshotInstall`], before the snapshot that the process
     /// installs is synced.
     pub(super) fn maybe_crash_during_install(&mut self, process: ProcessId) {
-        if let Some(downtime_ms) = self.install_crash_downtime_ms.take()
-            && !self.is_healed
-        {
+        let Some(downtime_ms) = self.install_crash_downtime_ms.take() else { return };
+        if !self.is_healed {
             self.trace.log(self.now, || format!("node {} is killed as it installs a snapshot", process.id));
             self.event_queue.schedule(self.now, SimEvent::Crash { process, downtime_ms });
         }

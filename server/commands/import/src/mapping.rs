@@ -2,6 +2,9 @@
 //!
 //! For example, with `PATCH contacts/{id}`, the `id` column goes into the path, and the other columns become fields of the JSON
 //! body. A record is the object at the vendor that a row writes to, such as a contact.
+//!
+//! The *target* is the path and query as the user wrote them, with their placeholders. A row's *idempotency key* lets the proxy
+//! recognize the row when the import runs again.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +20,9 @@ use crate::{
 };
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
+
+/// The segment of a JSON pointer that stands for a list with one item.
+const FIRST_LIST_ITEM: &str = "0";
 
 /// The options, applied to one sheet.
 pub struct Mapping<'s> {
@@ -169,7 +175,7 @@ impl<'s> Mapping<'s> {
         format!("{} {}", self.options.method.to_uppercase(), path.trim().trim_start_matches('/'))
     }
 
-    /// A short hash of the query and of `--body`, which the target leaves out. Empty for a GET, or if there is neither.
+    /// A short hash of the query and of `--body`, which [`Self::target`] leaves out. Empty for a GET, or if there is neither.
     pub fn variant(&self) -> String {
         let query = self.options.target.split_once('?').map_or("", |(_, query)| query);
         let body: String = self.options.body.iter().flat_map(|body| body.split_whitespace()).collect();
@@ -207,9 +213,10 @@ impl<'s> Mapping<'s> {
         let record = self.record_name(row);
         let has_id = matches!(self.record_column, Some(RecordColumn::Id(_))) && record.is_some();
         let order = self.order(row, method, record, &path, &query);
+        let path_names_record = order == Order::Path;
         let identified_by = if key_cell.is_some() {
             IdentifiedBy::Key
-        } else if has_id || order == Order::Path {
+        } else if has_id || path_names_record {
             IdentifiedBy::Id
         } else {
             IdentifiedBy::Uncertain
@@ -291,7 +298,11 @@ impl<'s> Mapping<'s> {
         // Wrap the fields from the inside out.
         let mut json = format!("{{{}}}", Vec::from_iter(fields.into_values()).join(","));
         for name in self.fields_at.iter().rev() {
-            json = if name == "0" { format!("[{json}]") } else { format!("{{{}}}", field(name, &json)) };
+            json = if name == FIRST_LIST_ITEM {
+                format!("[{json}]")
+            } else {
+                format!("{{{}}}", field(name, &json))
+            };
         }
         Ok(Some(json))
     }

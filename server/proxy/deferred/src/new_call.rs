@@ -1,4 +1,7 @@
 //! Converts an incoming call into the store's `NewCall`, and builds the error responses for calls that could not be stored.
+//!
+//! The store keeps each call in a *line*, a queue of calls that wait for the same limits. A *chain* is a sequence of writes that
+//! must be sent in order. A `Demand` is the cost of a request, and a `BatchPlan` says how to merge a call into a batch call.
 
 use std::time::Duration;
 
@@ -24,15 +27,16 @@ use crate::{
 
 const FULL_RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// The stored form of a call. Reads its body.
+/// Reads the call's body, and builds its stored form. `deferral` has the URI, headers and options to store.
 pub async fn new_call(
     deferred: &Deferred,
     call: &mut Call,
     deferral: Box<Deferral>,
 ) -> Result<NewCall, Refusal> {
     check_labels(call)?;
-    // Connect to the store if it has not been reached yet (its id is 0), because the hashes below need its key.
-    if deferred.store.id() == 0 {
+    // Connect to the store if it has not been reached yet, because the hashes below need its key.
+    let was_never_reached = deferred.store.id() == 0;
+    if was_never_reached {
         deferred.store.heartbeat().await.map_err(store_error)?;
     }
     let labels = line_labels(call)?;
@@ -51,7 +55,8 @@ pub async fn new_call(
         partition: partition(call, batch_plan.as_ref(), hash_key),
         idempotency_scope: idempotency_scope(call),
         credential_hash: credential_hash_without_subject(call),
-        // Only `POST /_calls` sets the next three fields, for imports that run again.
+        // The next three fields let an import that runs again replace an earlier call, take over its idempotency key, or
+        // overwrite its data. Only `POST /_calls` sets them.
         replaces_failed: false,
         takes_key_from: None,
         overwrites: false,

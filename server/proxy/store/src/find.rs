@@ -3,6 +3,9 @@
 //! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
 //! order, such as the updates of one record. A call is *open* until it has finished. Its request and result are stored *sealed*,
 //! which means encrypted, and `Key::open` and `open_outcome` decrypt them.
+//!
+//! The columns `seq` and `nonce` are the two parts of a [`CallId`]. A call's *head* is its request without the body. `look_up`
+//! runs a query once for each list of values (a *run*), and returns at most one row for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,12 @@ use crate::{
     damage, lines,
     sql::{Database, Row, values},
 };
+
+/// The `finished_at` of an open call's row.
+const NOT_FINISHED: i64 = 0;
+
+/// A `finished_at` that no row has.
+const MATCHES_NO_ROW: i64 = -1;
 
 /// A call's state, with its result if it has finished.
 pub struct StoredResult {
@@ -110,9 +119,11 @@ impl Store {
         let records = &records[..self.count_to_reach(size_query, &ids, bytes_max).await?];
         let select = "SELECT body, (SELECT body FROM tollgate_results JOIN tollgate_calls USING (seq) WHERE seq = $1 AND finished_at = $2)
             FROM tollgate_requests WHERE seq = $1";
-        // No row has the time -1, so an unfinished call finds no response.
-        let runs =
-            records.iter().map(|record| values![record.id.seq, record.finished_at.unwrap_or(-1)]).collect();
+        // Comparing `finished_at` excludes a response that is newer than the record.
+        let runs = records
+            .iter()
+            .map(|record| values![record.id.seq, record.finished_at.unwrap_or(MATCHES_NO_ROW)])
+            .collect();
         let rows = self.reader.look_up(select, runs).await?;
 
         let key = self.key();
@@ -150,7 +161,7 @@ impl Store {
     /// Reads the body of a call's response. `None` if the call no longer has the result that `record` describes.
     pub async fn response_body(&self, record: &Record) -> Result<Option<Bytes>> {
         let select = "SELECT body FROM tollgate_results JOIN tollgate_calls USING (seq) WHERE seq = $1 AND finished_at = $2";
-        let values = values![record.id.seq, record.finished_at.unwrap_or(0)];
+        let values = values![record.id.seq, record.finished_at.unwrap_or(NOT_FINISHED)];
         let row = self.reader.read(move |database, _| database.query(select, values)).await?.pop();
         let Some(mut row) = row else { return Ok(None) };
         let body = self.key().open(record.id.nonce, Part::ResponseBody, &row.bytes());

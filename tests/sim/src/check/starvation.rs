@@ -4,6 +4,8 @@
 //! A request has aged once it has waited for the resource's `queueing.ageing` duration.
 //!
 //! `docs/reference/guarantees.md` defines L4.
+//!
+//! An `Operation` is a client's call to the cluster. It is unrelated to `acquire.operation`, the label that selects limits.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +32,7 @@ struct GrantProposal {
 
 /// Checks the history for the properties that this module describes.
 pub fn check(history: &History, verdict: &mut Verdict) {
+    // Check only the scenario in which workers saturate each of two limits, and one more worker needs both.
     let Some((name, Account::TwoLimits)) = &history.account else { return };
     let operations = history.operations();
     let definition = operations.iter().find_map(|operation| match &operation.call.command {
@@ -66,6 +69,7 @@ fn grant_proposals(history: &History, definition: &Resource) -> Vec<GrantProposa
 }
 
 fn check_request(operation: &Operation, ageing: Nanos, grants: &[GrantProposal], verdict: &mut Verdict) {
+    // Count only the wait at the last node that the request reached.
     let Some((arrived_at, node)) = operation.arrivals.last().copied() else { return };
     // The wait ends when the node learns of a cancellation, or else when the operation ends.
     let ended_at = operation.cancelled_at_node.map(|(at, _)| at).or(operation.end.map(|(at, _)| at));

@@ -1,4 +1,7 @@
 //! Faults that change the cluster's members, including data loss, after which the operator replaces a node.
+//!
+//! The *founders* are the cluster's original members. An *incarnation* is the random number that identifies a node's data
+//! directory. `Simulation::removals` has the members that the operator has been asked to remove.
 
 use tollgate_replica::{
     machine::Machine,
@@ -58,7 +61,8 @@ impl Simulation {
         }
         let Some((id, _)) = self.resolve_target(target) else { return };
         // A sole founder would found a second cluster on an empty disk, unless a member reached it first.
-        if loss == DataLoss::WipedDisk && self.scenario.voters == 1 && id == 1 {
+        let is_sole_founder = self.scenario.voters == 1 && id == 1;
+        if loss == DataLoss::WipedDisk && is_sole_founder {
             return;
         }
         self.coverage.hit(match loss {
@@ -130,8 +134,9 @@ impl Simulation {
         let remaining = self.members().by_id.keys().filter(stays).count();
         if remaining > VOTERS_MIN
             && let Some((id, _)) = self.resolve_target(target)
-            && self.removals.insert(id)
+            && !self.removals.contains(&id)
         {
+            self.removals.insert(id);
             self.submit_task(OperatorTask::RemoveMember(id));
         }
     }

@@ -2,6 +2,9 @@
 //!
 //! In a round, such a machine (a newcomer) sends a question to each peer. From the answers, it either gets
 //! its id or decides to ask again.
+//!
+//! A `Probe` asks whether the peer belongs to a cluster, a `Join` also asks to be admitted, and a `Confirm` checks that the peer
+//! is still empty just before a cluster is founded. A `Host` numbers a machine, and unlike a node id survives a disk wipe.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +28,12 @@ const TIMEOUT_MS: u64 = 1_500;
 
 /// Marks the end of a round in the digest of the trace.
 const ROUND_TAG: u64 = 6;
+
+/// The round of a process that has just started. Real rounds are numbered from 1, across all machines.
+const NO_ROUND: u64 = 0;
+
+/// The destination of a question to an address that no machine has. Real hosts are numbered from 1.
+const NO_HOST: Host = 0;
 
 /// The process of a machine without an id.
 pub(super) struct Discovery {
@@ -81,8 +90,8 @@ impl Simulation {
             return;
         }
         let newcomer = self.newcomer(host, machine.incarnation);
-        self.set_process(host, Some(Discovery { newcomer, round: 0, answers: BTreeMap::new() }));
-        self.begin_round(host, 0);
+        self.set_process(host, Some(Discovery { newcomer, round: NO_ROUND, answers: BTreeMap::new() }));
+        self.begin_round(host, NO_ROUND);
     }
 
     /// Stores the first answer to a question of the current round. The timeout, which is always scheduled, is an answer too.
@@ -132,7 +141,7 @@ impl Simulation {
         discovery.round = round;
         discovery.answers = questions.keys().map(|address| (address.clone(), None)).collect();
         for (address, question) in questions {
-            let to = self.newcomers.host_at(&address).unwrap_or_default();
+            let to = self.newcomers.host_at(&address).unwrap_or(NO_HOST);
             let exchange = Exchange { caller, round, address };
             self.schedule_discovery_event(
                 self.after_ms(TIMEOUT_MS),
@@ -166,7 +175,8 @@ impl Simulation {
 
         // A member, a newcomer or a node of another cluster may be running at that address.
         let status = node.and_then(|node| node.running.as_ref()).map(|running| running.replica.status());
-        let node_answer = status.map(|status| DiscoveryResponse::of(&status, None));
+        let refusal = None;
+        let node_answer = status.map(|status| DiscoveryResponse::of(&status, refusal));
         let answer = node_answer.or_else(|| Some(self.discovery(host)?.newcomer.answer(question)));
         let answer = answer.or_else(|| self.foreign_node_answer(&exchange.address));
         match question {

@@ -5,7 +5,7 @@
 //! not the resource exists. Permits of unrelated tokens are treated as ended ([`super::ownership`]).
 //!
 //! A *team* is a group of access tokens that share their permits. The checks also modify the call: they fill in the caller's
-//! team, and narrow listings to the resources that the token covers.
+//! team, and narrow listings to the resources that the token covers. A team's id has the type `TokenId` too.
 
 use std::sync::Arc;
 
@@ -70,6 +70,7 @@ impl<C> Replica<C> {
                 .iter()
                 .try_for_each(|upstream| check_on_resource(token, Permits, &upstream.resource)),
             Call::AskProxies(request) => check_on_resource(token, Administration, &request.resource),
+            // `OfActor` and `OfToken` wrap another call, and state who makes it.
             Call::AddMember(_)
             | Call::Admit(_)
             | Call::MoveMember(_)
@@ -140,6 +141,7 @@ impl<C> Replica<C> {
 }
 
 /// Checks the token's permission for a query. A listing is narrowed to the token's resources by setting its filter, `within`.
+/// An empty filter lists everything.
 fn check_and_restrict_query(token: &Token, team: TokenId, query: &mut Query) -> Result<(), Rejection> {
     use Permission::{Administration, Reading};
     match query {

@@ -50,6 +50,9 @@ pub use self::{
     template::{Template, Variable},
 };
 
+/// Fills a template that has no variable, and so ignores the value.
+const NO_VALUE: &str = "";
+
 /// Routes in the order of their file. The first that matches a call counts.
 #[derive(Clone, Debug, Default)]
 pub struct Routes(Vec<Route>);
@@ -91,6 +94,9 @@ pub struct Condition {
 }
 
 /// The result of matching one call against routes. The default value specifies nothing.
+///
+/// Matching sees only the method and the URL. The `Pending` fields keep what is known so far, and [`Match::subject`],
+/// [`Match::records`] and [`Match::price`] complete them from the body.
 #[derive(Clone, Debug, Default)]
 pub struct Match {
     /// One of [`Route::operations`].
@@ -142,7 +148,7 @@ impl Route {
             (Some(operation), Some(condition)) if operation.variable().is_some() => {
                 condition.is.iter().map(|value| operation.fill(value)).collect()
             }
-            (operation, _) => operation.iter().map(|operation| operation.fill("")).collect(),
+            (operation, _) => operation.iter().map(|operation| operation.fill(NO_VALUE)).collect(),
         }
     }
 
@@ -157,13 +163,13 @@ impl Route {
     /// Builds the match for a call whose method and path fit this route. Returns `None` if the call fails `only_if`.
     fn apply(&self, captures: &Captures<'_>, query: &str) -> Option<Match> {
         // The operation gets the value as `only_if.is` spells it, so that it never contains the caller's own text.
-        let mut listed_spelling = "";
+        let mut listed_spelling = NO_VALUE;
         if let Some(condition) = &self.only_if {
             let value = condition.value.find(captures, query)?;
             if !condition.accepts(&value) {
                 return None;
             }
-            listed_spelling = condition.listed_spelling(&value).unwrap_or("");
+            listed_spelling = condition.listed_spelling(&value).unwrap_or(NO_VALUE);
         }
         Some(Match {
             operation: self.operation.as_ref().map(|operation| operation.fill(listed_spelling)),
@@ -207,11 +213,12 @@ impl Match {
 
     /// Whether the subject, the ids of records or the cost may be in the body.
     pub fn needs_body(&self) -> bool {
+        let is_priced_by_graphql_query = self.settings.reserve_at.is_some();
         self.subject.as_ref().is_some_and(PendingSubject::needs_body)
             || self.records.as_ref().is_some_and(PendingRecords::needs_body)
             || self.quantity.as_ref().is_some_and(PendingQuantity::needs_body)
             || self.settings.batch == Some(true)
-            || self.settings.reserve_at.is_some()
+            || is_priced_by_graphql_query
     }
 
     /// What the call reserves: its cost on the limits without a dimension, and its amount of the route's dimension. `body` is
@@ -221,6 +228,7 @@ impl Match {
         let Some(quantity) = &self.quantity else { return (*cost, amount.clone()) };
         let items = quantity.resolve(body).unwrap_or(1).max(1);
         let total = self.settings.cost_of(items);
+        // The items count in the route's dimension if it has one, and otherwise as the cost.
         match amount {
             Some((dimension, _)) => (*cost, Some((dimension.clone(), total))),
             None => (Some(total), None),

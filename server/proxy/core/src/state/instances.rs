@@ -3,6 +3,8 @@
 //!
 //! The proxy does not poll a template's instances. Instead, a call replaces its instance if that is a few seconds old, which
 //! reads the definition and the credentials again. An idle tenant therefore costs no work, and is soon forgotten.
+//!
+//! An *upstream* is a vendor's API as configured in the proxy, and a *tenant* is a customer's account at that vendor.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -32,20 +34,20 @@ const FRESH_FOR: Duration = Duration::from_secs(5);
 /// An instance without calls is dropped after this time.
 const IDLE_FOR: Duration = Duration::from_secs(300);
 
-/// When a table has this many instances, it drops all that have no open call.
+/// When a table has this many instances, it drops all that have no running call.
 const INSTANCES_MAX: usize = 50_000;
 
 /// Holds the newest instance of one name. Each name has its own lock, so reading one tenant's files does not block the table.
-type Slot = Arc<Mutex<Option<Arc<Instance>>>>;
+type TableEntry = Arc<Mutex<Option<Arc<Instance>>>>;
 
 /// An upstream and its instances.
 pub struct Instances {
     /// The upstream.
     pub upstream: Arc<Upstream>,
-    /// The instance of an ordinary upstream.
+    /// The instance of an ordinary upstream. `None` for a template.
     only: Option<Arc<Instance>>,
     /// The instances of a template. The table outlives a reload.
-    by_name: Arc<Mutex<HashMap<String, Slot>>>,
+    by_name: Arc<Mutex<HashMap<String, TableEntry>>>,
     /// Why tenants with recent calls have no credential or get no access token, by instance name. `sweep` rebuilds it.
     failing: Mutex<BTreeMap<String, TenantFailure>>,
     /// The tenants whose calls were refused for lack of a credential. `sweep` copies the frequent ones into `failing`.
@@ -84,8 +86,8 @@ impl Instances {
         if let Some(only) = &self.only {
             return Ok(only.clone());
         }
-        let slot = self.slot(selection.name(self.upstream.resource()).into_owned());
-        let mut newest = slot.lock();
+        let entry = self.entry(selection.name(self.upstream.resource()).into_owned());
+        let mut newest = entry.lock();
         if let Some(instance) = &*newest
             && self.is_up_to_date(instance)
         {
@@ -116,8 +118,8 @@ impl Instances {
 
     /// The instance with this name, if this proxy has one. An ordinary upstream returns its only instance for any name.
     pub fn find(&self, name: &str) -> Option<Arc<Instance>> {
-        let slot = self.by_name.lock().get(name).cloned();
-        self.only.clone().or_else(|| slot?.lock().clone())
+        let entry = self.by_name.lock().get(name).cloned();
+        self.only.clone().or_else(|| entry?.lock().clone())
     }
 
     /// Refreshes the upstream, closes idle connections, and drops idle instances.
@@ -213,7 +215,7 @@ impl Instances {
     }
 
     /// Returns the table's entry for `name`, and creates it if needed. If the table is full, first evicts all unused instances.
-    fn slot(&self, name: String) -> Slot {
+    fn entry(&self, name: String) -> TableEntry {
         let mut by_name = self.by_name.lock();
         if by_name.len() >= INSTANCES_MAX && !by_name.contains_key(&name) {
             retain_used_or(&mut by_name, |_| false);
@@ -223,11 +225,11 @@ impl Instances {
 }
 
 /// Keeps the instances that are in use, and those for which `is_wanted` returns true.
-fn retain_used_or(by_name: &mut HashMap<String, Slot>, mut is_wanted: impl FnMut(&Instance) -> bool) {
-    by_name.retain(|_, slot| {
-        // A second reference to the slot means that a call is looking up or opening this instance right now.
-        Arc::strong_count(slot) > 1
-            || slot.lock().as_ref().is_some_and(|instance| is_wanted(instance) || instance.is_in_use())
+fn retain_used_or(by_name: &mut HashMap<String, TableEntry>, mut is_wanted: impl FnMut(&Instance) -> bool) {
+    by_name.retain(|_, entry| {
+        // A second reference to the entry means that a call is looking up or opening this instance right now.
+        Arc::strong_count(entry) > 1
+            || entry.lock().as_ref().is_some_and(|instance| is_wanted(instance) || instance.is_in_use())
     });
 }
 

@@ -1,4 +1,7 @@
 //! The upstreams of one version of the configuration, and the ways in which a request names one: by path, host name or port.
+//!
+//! An *upstream* is a vendor's API as configured in the proxy. It has one *instance* for each resource that it serves: a
+//! template such as `hubspot/*` serves many.
 
 use std::{
     collections::BTreeMap,
@@ -82,18 +85,21 @@ impl Upstreams {
         let conflict = |place: String, key| {
             Err(format!("two upstreams are at {place}: give one of them another `{key}`"))
         };
-        if self.by_prefix.insert(upstream.prefix.clone(), instances.clone()).is_some() {
+        let displaced = self.by_prefix.insert(upstream.prefix.clone(), instances.clone());
+        if displaced.is_some() {
             return conflict(format!("{}/", upstream.prefix), "path");
         }
-        if let Some(host) = &upstream.config.host
-            && self.by_host.insert(host.clone(), instances.clone()).is_some()
-        {
-            return conflict(host.clone(), "host");
+        if let Some(host) = &upstream.config.host {
+            let displaced = self.by_host.insert(host.clone(), instances.clone());
+            if displaced.is_some() {
+                return conflict(host.clone(), "host");
+            }
         }
-        if let Some(address) = upstream.config.listen
-            && self.by_address.insert(address, instances.clone()).is_some()
-        {
-            return conflict(address.to_string(), "listen");
+        if let Some(address) = upstream.config.listen {
+            let displaced = self.by_address.insert(address, instances.clone());
+            if displaced.is_some() {
+                return conflict(address.to_string(), "listen");
+            }
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Tests that one access token cannot use up the capacity that all tokens share.
 //!
 //! In tests, the cluster stores 1,000 leases and 1,000 permits without a lease, so a share of 25% is 250 of each.
+//!
+//! Shares belong to teams of tokens, and here each token is its own team. A `Fleet` is a limiter with the current time.
 
 use super::*;
 

@@ -1,6 +1,9 @@
 //! Metrics of all resources. They are read from a copy on another thread, so they never delay a decision.
 //!
 //! An *instance* is a resource that was created from a template, and a *key* is one of a resource's API keys.
+//!
+//! A key's *gate* says whether it may get permits regardless of the limits: a pause shuts it, for example. Its *condition* is
+//! the status of its circuit breaker and its *pace*, a reduced rate.
 
 pub(super) mod last_entry;
 pub(super) mod uncounted;
@@ -121,6 +124,7 @@ impl ResourcesCopy {
 
 /// Summarises one resource for metrics.
 fn figures(state: &ResourceState, now: Stamp) -> ResourceFigures {
+    // The effective definition has its limits lowered to the amounts that the vendor reports.
     let definition = &state.effective;
     // A resource without keys is checked once, with an empty key.
     let only_empty_key = [Label::default()];

@@ -4,6 +4,8 @@
 //! A *consumer* is a named caller, such as `crm-sync`. A *budget* gives some consumers a *share* of a limit, which consists of a
 //! guaranteed minimum (the *reserve*) and a maximum (the *ceiling*). Both are counted like smaller copies of the limit: a ceiling
 //! of 25 % on 100 calls a minute is a limit of 25 calls a minute.
+//!
+//! A `Scoped` table has one counter for each *scope value*: the key, consumer or subject by which the limit counts.
 
 use std::sync::LazyLock;
 
@@ -92,6 +94,7 @@ pub(crate) struct ShareDebit {
 pub(crate) struct ShareHold {
     #[n(0)]
     pub share: ShareId,
+    /// The slot's index among the share's slots.
     #[n(1)]
     pub index: u32,
 }
@@ -208,6 +211,7 @@ impl Share {
 /// The limit that is divided into shares for budgets.
 pub(crate) struct DividedLimit<'a> {
     pub limit: &'a Limit,
+    /// How long after its grant a call may reach the vendor.
     pub dispatch_tolerance: Nanos,
     /// The limit's own counters. The counters of its budgets' shares use the same window boundaries.
     pub counters: &'a Counters,

@@ -6,6 +6,8 @@
 //!
 //! Responses may also state the limit's size (its *amount*) and the remaining quota (a *figure*). A figure that is lower than
 //! expected reveals *use by others*: calls by programs outside Tollgate.
+//!
+//! Responses can arrive out of order. Permit ids rise with each grant, so they show which response is about the newer call.
 
 mod summed_use;
 
@@ -51,7 +53,7 @@ struct Entry {
     /// The vendor blocks this key, consumer or subject until this time.
     #[n(0)]
     held_until: ClusterTime,
-    /// The id of the newest permit whose vendor response stated the remaining quota.
+    /// The id of the newest permit whose vendor response stated the remaining quota, or 0 if there is none.
     #[n(1)]
     last_figure_permit: u64,
     /// The start of the period over which `by_others` and `extra_cost` are summed.
@@ -92,6 +94,8 @@ impl VendorReported {
     /// Records the size of the limit as stated in a vendor response, and returns the size to enforce. The result also depends on
     /// the sizes stated for other keys, consumers, subjects and LLM models. Returns `None` if the response is outdated, because
     /// the response to a newer permit has already stated a size.
+    ///
+    /// `source` is the account and model that the size applies to. Older log versions pass `None`, which returns `amount` as it is.
     pub(crate) fn note_amount(
         &mut self,
         amount: u64,
@@ -179,7 +183,8 @@ impl VendorReported {
         ramp: Option<Pace>,
         now: ClusterTime,
     ) -> bool {
-        if !self.make_room_for(scope_value, now) {
+        let has_room = self.make_room_for(scope_value, now);
+        if !has_room {
             self.evict_one_unblocked(now);
         }
         let Some(entry) = self.get_or_insert(scope_value, now) else { return false };
@@ -263,7 +268,8 @@ impl VendorReported {
 
     /// The entry of this key, consumer or subject, added if there is room for it.
     fn get_or_insert(&mut self, scope_value: &Label, now: ClusterTime) -> Option<&mut Entry> {
-        if !self.make_room_for(scope_value, now) {
+        let has_room = self.make_room_for(scope_value, now);
+        if !has_room {
             return None;
         }
         Some(self.by_scope_value.entry(scope_value.clone()).or_insert(Entry::empty(now)))

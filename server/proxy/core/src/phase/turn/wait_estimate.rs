@@ -1,5 +1,7 @@
 //! Estimates the earliest time at which a call can get a permit. The estimate is optimistic, because it counts only waiting calls
 //! of the same consumer and priority. So a call that is allowed to wait may still time out.
+//!
+//! A denial names the limit that caused it in `limit`, and lists all limits without room for the request in `exhausted`.
 
 use std::time::Duration;
 
@@ -32,8 +34,9 @@ pub fn earliest_grant(definition: &Definition, denial: &Denial, ahead: u64) -> O
 /// How long the denying limit takes to serve the requests that are ahead in the queue. `None` if that cannot be estimated.
 fn time_in_queue(definition: &Definition, denial: &Denial, ahead: u64) -> Option<Duration> {
     let limit = definition.limit(&denial.limit)?;
+    let Definition(resource) = definition;
     // A limit per key has a counter for each of the vendor credentials.
-    let has_several_counters = limit.scope() == Scope::Key && definition.0.keys.len() > 1;
+    let has_several_counters = limit.scope() == Scope::Key && resource.keys.len() > 1;
     if !counts_calls(limit) || has_several_counters {
         return None;
     }
@@ -94,7 +97,8 @@ fn tolerance(definition: &Definition, limit: &str) -> Duration {
     if !matches!(kind, Some(Kind::SlidingWindow(_) | Kind::FixedWindow(_))) {
         return Duration::ZERO;
     }
-    definition.0.dispatch_tolerance.and_then(|tolerance| tolerance.try_into().ok()).unwrap_or(Duration::ZERO)
+    let Definition(resource) = definition;
+    resource.dispatch_tolerance.and_then(|tolerance| tolerance.try_into().ok()).unwrap_or(Duration::ZERO)
 }
 
 /// How long an exhausted limit takes to grant `units`, from the moment at which it has room again.

@@ -1,5 +1,7 @@
 //! Tracks the latest failure that points to a problem with the vendor, the cluster or the configuration, rather than with one
 //! call.
+//!
+//! The failure is kept as a `Refusal`, the proxy's own error type, even if it came from a vendor's response.
 
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ pub struct LastFailure(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The last failure that reached its threshold. It stays after a success, so that a quick relapse is not logged again.
+    /// The last failure that made the upstream unhealthy. It stays after a success, so that a quick relapse is not logged again.
     last: Option<(Instant, Refusal)>,
     /// Consecutive failures since the last successful call.
     in_a_row: u32,
@@ -87,7 +89,8 @@ impl LastFailure {
     /// Clears a `CLUSTER_UNAVAILABLE` failure, because the cluster has responded to a cache check.
     pub fn cluster_answered(&self) {
         let mut state = self.0.lock();
-        if state.last.take_if(|(_, last)| last.reason == Reason::ClusterUnavailable).is_some() {
+        let cleared = state.last.take_if(|(_, last)| last.reason == Reason::ClusterUnavailable).is_some();
+        if cleared {
             state.in_a_row = 0;
         }
     }
