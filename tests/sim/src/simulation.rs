@@ -1,5 +1,8 @@
 //! The state of one run, and its main loop. A run uses one thread and a simulated clock. Other modules add
 //! the event handlers to [`Simulation`], and [`crate::events`] dispatches to them.
+//!
+//! A run begins in one of two ways. *With ids*, each node's disk already lists the cluster's members. *Without ids*, the nodes
+//! are *newcomers*: they have empty disks and a list of peers, and found the cluster themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,10 +54,12 @@ pub struct Simulation {
     pub(super) network: Network,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) newcomers: Newcomers,
+    /// Nodes that run at a member's address with the disk of another cluster.
     pub(super) foreign_nodes: ForeignNodes,
     pub(super) clients: Vec<Client>,
-    /// The vendor that the fleet calls.
+    /// The vendor, if the scenario has a fleet: workers that all call one vendor account.
     pub(super) vendor: Option<VendorService>,
+    /// The simulated person who defines resources, changes members and transfers leadership.
     pub(super) operator: Operator,
     pub(super) calls: Calls,
     pub(super) random: Random,
@@ -68,7 +73,7 @@ pub struct Simulation {
     pub(super) is_healed: bool,
     /// The index that all members must reach soon.
     pub(super) catch_up_target: Option<CatchUpTarget>,
-    /// The handover in progress.
+    /// The deliberate change of leader that is in progress.
     pub(super) pending_handover: Option<PendingHandover>,
     /// The leader that an `InterruptElection` fault has isolated, and the end of the isolation.
     pub(super) isolated_leader: Option<(NodeId, Nanos)>,
@@ -289,12 +294,13 @@ impl Simulation {
     }
 
     pub(super) fn client_context<'a>(&self, nodes: &'a [NodeId]) -> ClientContext<'a> {
+        let stop_requests_at = Nanos::from_millis(self.scenario.quiet_from_ms());
         ClientContext {
             now: self.now,
             nodes,
             resource_count: self.scenario.resource_count(),
             templates: self.scenario.templates,
-            is_quiet: self.now >= Nanos::from_millis(self.scenario.quiet_from_ms()),
+            is_quiet: self.now >= stop_requests_at,
         }
     }
 

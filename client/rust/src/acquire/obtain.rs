@@ -119,7 +119,8 @@ fn run_on_client_thread(
 }
 
 /// Sends the permit request, and returns the cluster's decision. With a `mailbox`, a permit that can expire is put there instead
-/// of being returned. The requesting task collects the permit, and then aborts the task that runs this function.
+/// of being returned. The requesting task collects the permit, and then aborts the task that runs this function. Only
+/// `run_inline` has no mailbox, because it runs in the requesting task.
 ///
 /// A permit may expire before it is collected, such as after a failover or while the program is busy. This function then releases
 /// it unused, and requests a replacement with the original request's position in the queue.
@@ -141,6 +142,7 @@ async fn acquire_until_usable(
     let mut expired_permits = ExpiredPermits::default();
     let mut requeue_count = 0;
     loop {
+        // The cluster lets a request wait for an hour at most, so a longer wait queues it again.
         let (sent_at, decision) =
             decide_with_requeues(&mut acquire, &mut transport, began, &mut requeue_count).await;
 
@@ -148,6 +150,8 @@ async fn acquire_until_usable(
         // A permit that may be in use must be neither released nor passed to a caller that would release it.
         let may_be_in_use = may_be_used_by_another_worker(&acquire, &decision);
         let Some(usable_until) = handover_deadline(&decision) else { return decision };
+
+        // If the caller would get the permit even after it has expired, there is no need to watch its deadline.
         let must_withhold_if_expired = match acquire.options.if_expired {
             IfExpired::Replace => may_replace || may_be_in_use,
             IfExpired::ReplaceOrFail => true,
@@ -157,7 +161,7 @@ async fn acquire_until_usable(
             return decision;
         }
 
-        // Offer the permit to the requesting task until it expires.
+        // Offer the permit to the requesting task until it expires. `cause` matters only if the task does not take it.
         let cause = if usable_until.is_over() { ExpiryCause::ArrivedLate } else { ExpiryCause::Unclaimed };
         let expired = match (cause, mailbox) {
             (ExpiryCause::ArrivedLate, _) => Some(decision),

@@ -19,6 +19,11 @@ const SLOTS_PER_RESOURCE: usize = 1_000;
 const UUID_BYTES: usize = 36;
 const MINUTE: Nanos = Nanos::from_secs(60);
 
+/// How long a permit without slots stays stored, so that its release can correct (settle) its cost.
+const SETTLE_WITHIN: Nanos = Nanos::from_secs(3_600);
+/// Keeps permits without slots out of a measurement.
+const NO_SETTLING: Nanos = Nanos::ZERO;
+
 fn main() {
     // Measure only under `cargo bench`, which passes this flag.
     if !std::env::args().any(|argument| argument == "--bench") {
@@ -37,7 +42,7 @@ fn measure_resources_and_permits() {
             Fixture::with_resources(10_000, &limits, MINUTE)
         });
         print_snapshot_bytes(&resources, 10_000);
-        let mut fixture = Fixture::with_resources(1, &limits, Nanos::from_secs(3_600));
+        let mut fixture = Fixture::with_resources(1, &limits, SETTLE_WITHIN);
         print_heap_bytes(&format!("permit that can be settled, {name}"), PERMITS, || {
             fixture.grant_entries(PERMITS / COMMANDS_PER_ENTRY, &mut RequestGenerator::for_resources(1));
         });
@@ -46,8 +51,8 @@ fn measure_resources_and_permits() {
 }
 
 fn measure_largest_permits() {
-    let many: Vec<_> = (0..Resource::MAX_LIMITS).map(limit).collect();
-    let mut fixture = Fixture::with_resources(1, &many, Nanos::from_secs(3_600));
+    let many: Vec<_> = (0..Resource::MAX_LIMITS).map(numbered_limit).collect();
+    let mut fixture = Fixture::with_resources(1, &many, SETTLE_WITHIN);
     print_heap_bytes("permit that can be settled, 32 limits, names of 200 bytes", PERMITS, || {
         let mut requests = RequestGenerator::for_resources(1);
         for _ in 0..PERMITS {
@@ -62,7 +67,7 @@ fn measure_largest_permits() {
 }
 
 fn measure_request_ids() {
-    let mut fixture = Fixture::with_resources(1, &fixture::one_limit(), Nanos::ZERO);
+    let mut fixture = Fixture::with_resources(1, &fixture::one_limit(), NO_SETTLING);
     print_heap_bytes("request id of 36 bytes", PERMITS, || {
         fixture
             .grant_entries(PERMITS / COMMANDS_PER_ENTRY, &mut RequestGenerator::for_resources(1).with_ids());
@@ -71,7 +76,7 @@ fn measure_request_ids() {
 }
 
 fn measure_leases() {
-    let mut fixture = Fixture::with_resources(PERMITS / SLOTS_PER_RESOURCE, &fixture::slots(), Nanos::ZERO);
+    let mut fixture = Fixture::with_resources(PERMITS / SLOTS_PER_RESOURCE, &fixture::slots(), NO_SETTLING);
     print_heap_bytes("permit with a lease and a slot", PERMITS, || {
         fixture.grant_entries(
             PERMITS / COMMANDS_PER_ENTRY,
@@ -80,7 +85,7 @@ fn measure_leases() {
     });
     print_snapshot_bytes(&fixture, PERMITS);
 
-    let mut fixture = Fixture::with_resources(PERMITS / SLOTS_PER_RESOURCE, &fixture::slots(), Nanos::ZERO);
+    let mut fixture = Fixture::with_resources(PERMITS / SLOTS_PER_RESOURCE, &fixture::slots(), NO_SETTLING);
     print_heap_bytes("permit with a lease, a slot and a coalesce key of 36 bytes", PERMITS, || {
         let mut requests = RequestGenerator::for_resources(PERMITS / SLOTS_PER_RESOURCE);
         for number in 0..PERMITS {
@@ -109,7 +114,7 @@ fn measure_counters() {
     }
 }
 
-fn limit(number: usize) -> Limit {
+fn numbered_limit(number: usize) -> Limit {
     Limit {
         name: LimitName::new(&format!("limit-{number}")).expect("a valid name"),
         ..fixture::one_limit().remove(0)
@@ -120,7 +125,7 @@ fn limit(number: usize) -> Limit {
 fn measure_counter(name: &str, kind: LimitKind, name_bytes: usize, requests_each: usize) {
     let limit =
         Limit { scope: Scope::Consumer, max_scope_values: 1_000_000, kind, ..fixture::one_limit().remove(0) };
-    let mut fixture = Fixture::with_resources(1, &[limit], Nanos::ZERO);
+    let mut fixture = Fixture::with_resources(1, &[limit], NO_SETTLING);
     print_heap_bytes(&format!("counter: {name}"), CONSUMERS, || {
         let mut requests = RequestGenerator::for_resources(1);
         for _ in 0..requests_each {

@@ -20,6 +20,7 @@ pub struct Gauges {
     pending_callbacks: Gauge,
     used_share: Gauge<f64, AtomicU64>,
     is_up: Gauge,
+    /// Which OAuth refreshes wait for an operator because the store may be a copy, as the number of a `RefreshHold`.
     refreshes_held: Gauge,
     merged: Family<[(&'static str, &'static str); 1], Counter>,
 }
@@ -84,6 +85,7 @@ impl Gauges {
 }
 
 impl Deferred {
+    /// Sets the gauges from the store's status and from `snapshot`, the recent statistics about the stored calls.
     pub(crate) fn update_metrics(&self) {
         // The lock also keeps two scrapes from clearing each other's series.
         let snapshot = self.snapshot.lock();

@@ -1,8 +1,8 @@
 //! Pauses and resumes lines at an operator's request. A *line* is a queue of stored calls that wait for the same limits.
 //!
-//! A pause sets the `hold` column of the matching lines, which stops them. It must also apply to lines that are created later, so
-//! each pause or resume command is stored as an *order*. The newest order that matches a new line decides whether it starts
-//! paused.
+//! A line's *hold* says why a person must resume it, such as `PAUSED` or `RESTORED`, and is empty otherwise. A pause sets the
+//! hold of the matching lines. It must also apply to lines that are created later, so each pause or resume command is stored as
+//! an *order*. The newest order that matches a new line decides whether it starts paused.
 //!
 //! A proxy also pauses a line by itself, for a time, if the line has a *problem* such as an unreachable vendor.
 
@@ -13,6 +13,9 @@ use crate::{Line, LineLabels, Result, Store, change::Change, cipher::Part, damag
 
 /// The most orders that are kept for one team. When an old pause is evicted, the lines that it has already paused stay paused.
 const ORDERS_MAX: usize = 1_000;
+
+/// A time after which no call is due.
+const END_OF_TIME: i64 = i64::MAX;
 
 /// Selects lines by their labels. `None` allows any value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -146,8 +149,9 @@ fn restart_line(change: &mut Change<'_>, line: &Line) -> Result<()> {
         values![line.id, change.now],
     )?;
     // If the line had a problem, cancel the retry delays that it has caused. The affected calls are near the front,
-    // so 1000 calls are enough. Without a problem, `i64::MAX` makes the statement match nothing.
-    let cancel_delays_after = if line.problem.is_empty() { i64::MAX } else { change.now };
+    // so 1000 calls are enough.
+    let cancel_delays_after = if line.problem.is_empty() { END_OF_TIME } else { change.now };
+    // State 0 is `State::Waiting`. `BETWEEN` instead of `=` makes PostgreSQL use the index on `(line, state, seq)`.
     change.database.execute(
         "UPDATE tollgate_calls SET due_at = 0 WHERE due_at > $2 AND seq IN
                         (SELECT seq FROM tollgate_calls WHERE line = $1 AND state BETWEEN 0 AND 0 ORDER BY state, seq LIMIT 1000)",

@@ -1,5 +1,5 @@
-//! Checks S13 for log versions 4 and 5: only several refusals lower the pace, and only to about the rate that the vendor
-//! accepted. [`halving`](super::halving) checks the earlier versions.
+//! Checks that only several refusals lower the pace, and only to about the rate that the vendor accepted. This is a part of
+//! guarantee S13, for log versions 4 and 5. [`halving`](super::halving) checks the earlier versions.
 //!
 //! A refusal is a throttling response from the vendor, such as HTTP 429. The pace is the reduced rate at which the limiter
 //! then grants permits. Lowering it takes at least four refused permits. Three of them must be independent, which means that
@@ -116,7 +116,11 @@ fn first_refusals<'a>(log: &'a CallLog<'a>) -> Vec<Refusal<'a>> {
         let Response { call, call_id, outcome, .. } = *response;
         if outcome == CallOutcome::Ok {
             newest_permit_at_refusal.remove(&call_id);
-        } else if outcome == CallOutcome::Throttled && refused_permits.insert(call.permit) {
+        } else if outcome == CallOutcome::Throttled {
+            let is_first_report = refused_permits.insert(call.permit);
+            if !is_first_report {
+                continue;
+            }
             let previous = newest_permit_at_refusal.insert(call_id, response.newest_permit);
             let is_retry =
                 call_id.is_some() && previous.is_some_and(|newest_permit| call.permit > newest_permit);

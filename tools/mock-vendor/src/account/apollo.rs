@@ -83,7 +83,7 @@ struct ApolloAccount {
     /// Copied for each endpoint at its first call.
     unused_windows: Windows,
     endpoints: BTreeMap<String, Windows>,
-    /// Applies to all endpoints, including those that have not been called yet.
+    /// The percentage of the documented limits that is enforced, also for endpoints that have not been called yet.
     tightening: Tightening,
 }
 
@@ -156,7 +156,8 @@ impl Account for ApolloAccount {
     /// The capacity of one endpoint's shortest window.
     fn capacity(&self) -> Capacity {
         let shortest = self.unused_windows.iter().flatten().next().cloned();
-        shortest.map_or(Capacity::Calls(usize::MAX), |mut window| {
+        let unlimited = Capacity::Calls(usize::MAX);
+        shortest.map_or(unlimited, |mut window| {
             window.amount.tighten(self.tightening);
             window.capacity()
         })

@@ -45,7 +45,9 @@ pub(super) struct Effects {
     snapshots: SnapshotFiles,
     /// The channel on which the snapshot thread reports its result to the driver.
     reports: UnboundedSender<Stored>,
+    /// The thread that estimates how long planned work would take.
     planner: Planner,
+    /// Logs when circuit breakers open or close.
     circuit_log: CircuitLog,
     /// Set while the log has grown so large that the snapshot thread must stop throttling itself.
     snapshot_is_late: Arc<AtomicBool>,
@@ -94,7 +96,9 @@ impl Effects {
             Effect::CircuitChanged(change) => {
                 self.circuit_log.record(&change, limiter.template_of(&change.resource), clock::monotonic())
             }
+            // A beat is this node's status report to its peers.
             Effect::Beat { index, digest, disk_is_low } => self.peers.beat(index, digest, disk_is_low),
+            // The permit never reached its client, so ask the leader to free it.
             Effect::GiveBack(permit) => self.peers.give_back(permit),
             Effect::Members(members) => self.peers.update(self.id, members),
             Effect::Stopped => self.has_replica_stopped = true,

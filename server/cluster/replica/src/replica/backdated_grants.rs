@@ -28,6 +28,9 @@ impl<C> Replica<C> {
     /// A small bucket can fill up between two commits, and further refill is then lost. Waiting requests would get only a
     /// fraction of the bucket's rate. So each such request gets its own log entry, backdated to when the capacity became
     /// available. To the rest of the system, this looks like an entry that took a little longer to commit.
+    ///
+    /// `queue_time` is the present, as both monotonic time and a log timestamp. `wall_at_most` is the upper bound on the wall
+    /// time that every entry carries.
     pub(super) fn propose_backdated_grants(&mut self, queue_time: QueueTime, wall_at_most: WallTime) {
         let limiter = self.machine.limiter();
         let Some(Leadership { proposals, .. }) = &self.leadership else { return };
@@ -42,6 +45,8 @@ impl<C> Replica<C> {
         if may_have_stalled && !seeded_bug!("catch-up-overtakes") {
             self.start_waits_of_stuck_requests(queue_time, backdate_by);
         }
+
+        // Dequeue the requests whose turn has come, given the proposals that are not applied yet (`in_flight`).
         let Some(Leadership { waiters, proposals, .. }) = &mut self.leadership else { return };
         let in_flight = InFlight { limiter: self.machine.limiter(), proposals, draft: None };
         let turns = waiters.dequeue_backdated(

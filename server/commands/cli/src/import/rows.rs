@@ -1,5 +1,8 @@
 //! Turns the rows of an import's input file (the sheet) into calls with idempotency keys, and wraps the proxy's routes that
 //! submit and look up those calls. All stages of `tollgate import` read the rows through this module.
+//!
+//! A `Row` becomes a `KeyedRow`, and then a `RowCall`. It is *skipped* instead if it has nothing to send, or has a value in the
+//! `skip_filled` column. The proxy receives a `HandOver` with one `Listed` for each call, and responds with a `HandedOver`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,8 +183,9 @@ impl Rows<'_> {
         }
         let (row_numbers, calls): (Vec<_>, _) = calls.into_iter().map(|row| (row.number, row.call)).unzip();
         let request = HandOver { headers: self.headers.clone(), calls, ..options };
+        let no_subpath = "";
         self.proxy
-            .post("", &request)
+            .post(no_subpath, &request)
             .await
             .map_err(|failure| self.attribute_to_row(&failure, &row_numbers).unwrap_or(failure))
     }
@@ -213,13 +217,13 @@ impl Rows<'_> {
 
     /// The results of all the calls, without their bodies.
     pub async fn results_without_bodies(&self, ids: &[CallId]) -> Result<Vec<Option<CallResult>>, Failure> {
-        let mut states = Vec::new();
-        while states.len() < ids.len() {
-            for result in self.first_page_of_results(&ids[states.len()..]).await? {
-                states.push(result.map(|result| CallResult { body: String::new(), ..result }));
+        let mut results = Vec::new();
+        while results.len() < ids.len() {
+            for result in self.first_page_of_results(&ids[results.len()..]).await? {
+                results.push(result.map(|result| CallResult { body: String::new(), ..result }));
             }
         }
-        Ok(states)
+        Ok(results)
     }
 
     /// A new generator of idempotency keys. It numbers equal rows, so each pass over the file needs its own.

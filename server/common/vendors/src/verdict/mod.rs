@@ -2,8 +2,13 @@
 //!
 //! [`judge`] is the only place that decides this. The node, the clients, direct calls and deferred calls act on its [`Verdict`].
 //!
-//! It applies the rules to get a `Report`, derives the verdict on the whole response, and then corrects that for single records. For
-//! example, a 200 to a write starts as a success, and becomes [`Performed::Partly`] if its body rejects 2 of 10 records.
+//! It takes three steps, and returns their results together as a [`Judgement`]:
+//!
+//! 1. Read the response with the rules of the route and of the preset, whose rules for responses are called its *profile*. The
+//!    resulting [`Report`] has what the vendor said about its limits, and the cause of an error ([`Blame`]) if that is known.
+//! 2. Derive the verdict on the whole response.
+//! 3. Correct the verdict for single records. For example, a 200 to a write starts as a success, and becomes
+//!    [`Performed::Partly`] if its body rejects 2 of 10 records.
 //!
 //! Explicit rules take precedence over defaults. A route's error rules come first, then the preset's rules, and then the
 //! defaults: the meaning of the status, of a [`redirect`], and of the fields in which many APIs report errors ([`hidden_error`],

@@ -3,6 +3,9 @@
 //! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields. Its saved *record* names an
 //! *owner*, the tenant (customer) to which it belongs. Each round refreshes idle grants, retries failed refreshes, and erases the
 //! grants of removed tenants.
+//!
+//! A round works on a `TenantSnapshot`: the saved records, and the tenants that were `found` by their secrets. A tenant's
+//! `grants` are an error if they cannot be read, and are then neither registered nor refreshed.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -38,6 +41,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const CONCURRENT_REFRESHES: usize = 4;
 const REFRESH_WITHIN: Duration = Duration::from_secs(10);
 
+/// Makes a snapshot cover every tenant, instead of one named tenant.
+const ALL_TENANTS: Option<String> = None;
+
 /// Runs one round of maintenance, and returns how long the caller should sleep before the next round.
 pub async fn maintain_grants_once(context: &Context, upstreams: &Upstreams) -> Duration {
     let began = Instant::now();
@@ -45,7 +51,7 @@ pub async fn maintain_grants_once(context: &Context, upstreams: &Upstreams) -> D
     if context.tenants.is_incomplete() {
         return INTERVAL_AFTER_FAILURE;
     }
-    let snapshot = match TenantSnapshot::take(context, upstreams, None).await {
+    let snapshot = match TenantSnapshot::take(context, upstreams, ALL_TENANTS).await {
         Ok(snapshot) => snapshot,
         Err(problem) => {
             debug!(problem, "could not read the grants");
@@ -112,7 +118,7 @@ impl FormerGrants {
 
     /// Erases the collected grants and all other grants of removed tenants. A grant that another tenant uses is kept.
     pub async fn erase(self, context: &Context, upstreams: &Upstreams) -> Result<(), String> {
-        let snapshot = TenantSnapshot::take(context, upstreams, None).await?;
+        let snapshot = TenantSnapshot::take(context, upstreams, ALL_TENANTS).await?;
         for record in snapshot.unused_records() {
             if self.0.contains(&record.id) || has_removed_owner(context, upstreams, record) {
                 context.grants.erase(record).await?;
@@ -153,6 +159,7 @@ async fn register_and_erase_grants(context: &Context, upstreams: &Upstreams, sna
     }
 }
 
+/// Whether the owner names a resource for which this proxy has no upstream.
 fn may_belong_to_other_proxy(upstreams: &Upstreams, owner: &Owner) -> bool {
     let is_owner_known = !owner.resource.is_empty();
     is_owner_known && !serves(upstreams, owner)

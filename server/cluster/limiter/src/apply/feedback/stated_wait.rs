@@ -37,8 +37,11 @@ pub(crate) fn apply(
 
     // Stop as few calls as possible: the named limits, or else a group of calls, or else the whole key.
     let wait = wait.min(state.effective.feedback.longest_wait);
-    if names_limits && vendor_block::block_exhausted(state, call, answer, wait, now) == BlockResult::Blocked {
-        return;
+    if names_limits {
+        let result = vendor_block::block_exhausted(state, call, answer, wait, now);
+        if result == BlockResult::Blocked {
+            return;
+        }
     }
     let scope = FailureScope::of(state, call, answer);
     let calls_to_pause = scope.calls_to_pause(&call.caller);
@@ -47,6 +50,7 @@ pub(crate) fn apply(
     // such calls. Also assume it for a retry, whose first attempt has already paused the other calls.
     let may_concern_only_this_call =
         is_retry || state.restrictions.has_own_waits(&calls_to_pause, now.cluster);
+    // A scope is stated if the vendor or the limits say that the failure concerns its whole group of calls.
     let is_known_to_concern_others = names_limits || scope.is_stated;
     if may_concern_only_this_call && !is_known_to_concern_others && answer.caller_waits {
         // The caller delays its retry by itself, so nothing needs to be paused.
@@ -57,7 +61,8 @@ pub(crate) fn apply(
     let rates = failure_scope::normal_rates(&state.effective, call, &calls_to_pause);
     let ramp = rates.ramp_after_pause(until, now.cluster);
     let wait = StatedWait { until, reason: answer.reason.clone(), ramp };
-    if !try_pause_group(state, &calls_to_pause, wait, now.cluster) {
+    let is_group_paused = try_pause_group(state, &calls_to_pause, wait, now.cluster);
+    if !is_group_paused {
         pause_key(state, call, until, &answer.reason, now.cluster);
     }
 }

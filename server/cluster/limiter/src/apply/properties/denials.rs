@@ -27,6 +27,7 @@ proptest! {
                 }
                 // The search for room may have dropped idle counters.
                 Err(CommandError::TooManyScopeValues { .. }) => without_command().permits == after.permits,
+                // `Kept` declines to take a permit back, because a retry of its request has received it since.
                 Ok(CommandOutcome::Denied(_) | CommandOutcome::Kept) | Err(_) => equal_except_digest(&without_command(), after),
                 Ok(_) => true,
             };
@@ -38,7 +39,8 @@ proptest! {
     #[test]
     fn the_precheck_of_a_command_rejects_it_with_the_same_result_as_applying_it(log in random_log(any_command(), 40)) {
         for_each_transition(&log, |Transition { before, stamp, command, result, .. }| {
-            match before.refuse(stamp, command) {
+            let predicted_refusal = before.refuse(stamp, command);
+            match predicted_refusal {
                 Some(refused) => prop_assert_eq!(&refused, result),
                 None if permit_request(command).is_some() => prop_assert!(
                     matches!(result, Ok(CommandOutcome::Granted(_)) | Err(CommandError::TooManyScopeValues { .. })),

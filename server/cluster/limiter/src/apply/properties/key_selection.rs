@@ -18,7 +18,8 @@ proptest! {
     fn a_request_gets_the_api_key_with_the_largest_fraction_of_its_limits_left(log in random_log(permit_command(), 40)) {
         for_each_transition(&log, |Transition { before, stamp, command, result, .. }| {
             let Some((acquire, grant)) = new_grant(command, result) else { return Ok(()) };
-            if !acquire.key.is_empty() {
+            let accepts_any_key = acquire.key.is_empty();
+            if !accepts_any_key {
                 return Ok(());
             }
             let resource = before.resource(stamp, &acquire.resource).unwrap().resource;

@@ -1,11 +1,14 @@
 //! Builds the [`Grant`] that the client receives: its deadline, its lease, its slots, and the amount that each limit has left.
+//!
+//! A [`Demand`] is the amount that the request needs from one limit, and a [`Hold`] is a slot that its permit has taken. A
+//! *shadow* limit is counted and reported, but not enforced.
 
 use smallvec::SmallVec;
 
 use super::new_permit::NewPermit;
 use crate::{
     apply::acquiring::{acquire::Plan, evaluate, request::Demand},
-    model::{Grant, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
+    model::{Grant, LimitKind, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
     state::{Hold, ResourceState},
 };
 
@@ -37,17 +40,19 @@ fn use_within(resource: &Resource, demands: &[Demand], log_version: LogVersion) 
     }
     for demand in demands {
         let limit = &resource.limits[demand.limit];
-        // In older log versions, only windows set a deadline, and buckets did not.
-        let needs_deadline = if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
-            limit.kind.concurrency().is_none()
-        } else {
-            limit.kind.is_window()
-        };
-        if needs_deadline && !limit.shadow {
+        if needs_deadline(&limit.kind, log_version) && !limit.shadow {
             return Some(resource.dispatch_tolerance);
         }
     }
     None
+}
+
+/// Every rate limit needs a deadline. In older log versions, only windows did.
+fn needs_deadline(kind: &LimitKind, log_version: LogVersion) -> bool {
+    if log_version < LogVersion::BUCKETS_EXPECT_LATE_CALLS {
+        return kind.is_window();
+    }
+    kind.concurrency().is_none()
 }
 
 /// The slots that the grant reports to the client.

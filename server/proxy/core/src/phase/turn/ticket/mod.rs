@@ -61,7 +61,7 @@ pub struct Ticket {
 enum HeldPermit {
     /// The call's own permit, which the ticket must release.
     Own(Permit),
-    /// A share of a prefetched permit, which needs no release.
+    /// One call's share of a permit that was acquired in advance. It needs no release.
     Share(Prefetched),
     /// The call's own permit has been released, or handed to a background task.
     Gone,
@@ -103,6 +103,7 @@ impl Ticket {
     }
 
     fn new(call: &Call, permit_id: String, key: String, permit: HeldPermit) -> Box<Ticket> {
+        // A preset that the resource's definition names takes precedence over the call's preset.
         let preset_name = match &call.params.preset {
             Some(preset) if call.params.definition.vendor().is_none() => preset.vendor.clone(),
             _ => String::new(),
@@ -168,7 +169,8 @@ impl Ticket {
     /// Records that the response headers have arrived. The call still counts as unanswered until its body is complete. The
     /// exception is a cluster older than 0.5.0, which would keep the concurrency slots for a whole lease if the body were lost.
     pub fn record_response_began(&mut self) {
-        self.set_unanswered(self.can_be_unanswered());
+        let cluster_supports_unanswered = self.can_be_unanswered();
+        self.set_unanswered(cluster_supports_unanswered);
         self.earlier_groups.iter_mut().for_each(Ticket::record_response_began);
     }
 
