@@ -12,7 +12,9 @@ use super::{
 };
 
 pub fn check(input: &[u8]) {
+    // Turn marker bytes into long runs, so that short inputs reach the reader's size limits.
     let body = expand_padding(input);
+    // For any input, assert that the result does not depend on how the body is split into chunks.
     let pieces = parse_whole_and_chunked(&body, scan).pieces;
     if !starts_like_event_stream(&body) {
         return;

@@ -33,7 +33,8 @@ pub struct OwnWaits {
 struct WatchedWait {
     refused_at: ClusterTime,
     until: ClusterTime,
-    /// How long `Restriction::OwnWaits` stays in force after such a success.
+    /// How long `Restriction::OwnWaits` stays in force after such a success. This reuses the resource's `pace_recovery`, the time
+    /// after which a reduced rate is tested again.
     finding_lasts: Nanos,
 }
 
@@ -59,7 +60,8 @@ impl OwnWaits {
         // Watch only the first half of the wait. A later success proves nothing, because the node has added jitter to the wait
         // and the vendor may have overstated it.
         let until = failed.now + Nanos(wait.0 / 2).saturating_sub(ROUNDING);
-        if self.watched.len() + self.findings.len() < GROUPS_MAX {
+        let has_room_for_endpoint = self.watched.len() + self.findings.len() < GROUPS_MAX;
+        if has_room_for_endpoint {
             let wait = WatchedWait {
                 refused_at: failed.now,
                 until,

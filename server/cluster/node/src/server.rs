@@ -99,6 +99,8 @@ impl Server {
 
         // Find this node's identity. A new node waits here until it has founded or joined a cluster.
         let (mut data_dir, mut conflict_check) = standalone::open_data_dir(&config)?;
+        // A node that has only run alone must not serve while its peers form another cluster, because both would grant the full
+        // limits. While it waits, it uses the ports to report the reason.
         if let ConflictCheck::Needed(conflicts) = &mut conflict_check {
             ports = standalone::wait_while_conflicting(&config, conflicts, ports, &tls, &metrics).await?;
         }
@@ -128,7 +130,7 @@ impl Server {
         let node_config = node_config(&config, data_dir.founders()?);
         let running = driver::start(node_config, data_dir, inbox, transport.clone(), recorder)?;
 
-        // Watch for conflicts between the configuration and the cluster.
+        // In the background, compare the configuration with the recorded members, and keep looking for a second cluster.
         tokio::spawn(reconcile::reconcile(config.clone(), this_member, replica.clone(), transport.dialer()));
         let conflict_search =
             standalone::spawn_conflict_search(&config, conflict_check, transport.dialer(), replica.status());

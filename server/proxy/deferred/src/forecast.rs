@@ -6,7 +6,8 @@
 //! Calls that are not deferred use the same limits, but only the pace reflects them. So the estimate ignores them for a line's
 //! first seconds, and is unknown if they leave the line no permits.
 //!
-//! A line's *demand* is the cost of one of its requests.
+//! A line's *demand* is the cost of one of its requests. A *long limit* has a period of at least 5 minutes, and is not counted
+//! by consumer or subject. Only for long limits does the estimate consider how much is left.
 
 use std::time::Duration;
 
@@ -36,6 +37,9 @@ const QUOTA_PERIOD: Duration = Duration::from_secs(23 * 3_600);
 
 /// The proxy warns about ordered writes if this many are blocked, and they need at least twice the time that the limits do.
 const BLOCKED_MIN: i64 = 100;
+
+/// Ordered writes that end within this time get no warning.
+const ORDER_WARNING_AFTER: Duration = Duration::from_secs(10);
 
 /// The end of a line is unknown if none of its calls has finished in this time, although no limit explains that.
 const STALLED_AFTER: Millis = 5_000;
@@ -131,7 +135,8 @@ impl Deferred {
         // From here on, count requests instead of calls, because a batch needs only one permit.
         let batch_size = demand.batch_size() as u64;
         let requests_ahead = calls_ahead / batch_size;
-        let own_requests = line.counts.open().div_ceil(batch_size);
+        let unfinished_calls = line.counts.open();
+        let own_requests = unfinished_calls.div_ceil(batch_size);
         let others = competitors.load_during(line.id, &line.labels, requests_ahead);
         let next_permit_in = Duration::from_millis((line.next_permit_at - self.store.now()).max(0) as u64);
         let usage = self.usage_of(&line.labels.resource);
@@ -303,6 +308,7 @@ fn is_stalled(line: &Line, others: CompetingLoad) -> bool {
 
 /// The time that the requests `ahead` need at the line's measured pace, if it has one.
 fn time_by_pace(line: &Line, ahead: u64, batch_size: u64, others: CompetingLoad) -> Option<Duration> {
+    // The pace does not apply while the line waits because of a problem, such as a rejected credential.
     if !line.problem.is_empty() {
         return None;
     }
@@ -322,7 +328,7 @@ fn time_by_pace(line: &Line, ahead: u64, batch_size: u64, others: CompetingLoad)
 fn order_warning(line: &Line, by_limits: Duration, by_pace: Duration) -> Option<String> {
     let is_sent_one_at_a_time = line.counts[State::Blocked] >= BLOCKED_MIN
         && line.counts[State::Waiting] + line.counts[State::Sending] <= 1;
-    let is_slow = by_pace / 2 > by_limits && by_pace > Duration::from_secs(10);
+    let is_slow = by_pace / 2 > by_limits && by_pace > ORDER_WARNING_AFTER;
     if !is_sent_one_at_a_time || !is_slow {
         return None;
     }

@@ -1,5 +1,8 @@
 //! How a worker uses a permit: it calls the vendor before the deadline, and reports the response with the
 //! release or after it.
+//!
+//! A `VendorAttempt` is one try of a call to the vendor, whereas an `AttemptId` identifies a request to the cluster. A retry
+//! waits in `retries`, moves to `requested` when the worker asks for its permit, and to `attempts` when it is sent.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -159,10 +162,9 @@ impl Client {
 
     /// Releases a call as unanswered, and queues its retry.
     pub(super) fn release_unanswered(&mut self, now: Nanos, permit: PermitId, coverage: &mut Coverage) {
-        let Some((_, failed)) = self.held.remove(&permit).zip(self.vendor_calls.attempts.remove(&permit))
-        else {
-            return;
-        };
+        let acquire = self.held.remove(&permit);
+        let attempt = self.vendor_calls.attempts.remove(&permit);
+        let Some((_, failed)) = acquire.zip(attempt) else { return };
         coverage.hit("released as unanswered");
         self.vendor_calls.queue_retry(failed);
         let release = Release::with_outcome(permit, CallOutcome::Timeout);
@@ -260,7 +262,8 @@ fn interpret(response: VendorResponse, has_preset: bool) -> VendorAnswer {
     // Only the vendor's preset knows the header with the remaining quota.
     let mut limits = Vec::new();
     if has_preset && response.remaining.is_some() {
-        limits.push(ReportedLimit { limit: window(), amount: None, remaining: response.remaining });
+        let limit_name = window();
+        limits.push(ReportedLimit { limit: limit_name, amount: None, remaining: response.remaining });
     }
     let concerns = response.is_for_operation.then(|| vec![CallLabel::Operation]);
     VendorAnswer {

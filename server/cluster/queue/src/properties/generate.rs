@@ -141,11 +141,13 @@ pub(super) fn reserve_third_for_sync(limit: &LimitSpec) -> Vec<Budget> {
     let share = |reserve_percent, ceiling_percent| {
         vec![BudgetShare { limit: LimitName::new("limit-0").unwrap(), reserve_percent, ceiling_percent }]
     };
+    let reserved_third = share(34, 100);
+    let at_most_two_thirds = share(0, 67);
     let sync_weight = 2;
     let others_weight = 1;
     vec![
-        budget("kept", Some("sync"), sync_weight, share(34, 100)),
-        budget("others", None, others_weight, share(0, 67)),
+        budget("kept", Some("sync"), sync_weight, reserved_third),
+        budget("others", None, others_weight, at_most_two_thirds),
     ]
 }
 
@@ -275,6 +277,7 @@ fn operator_command() -> impl Strategy<Value = Command> {
     prop_oneof![2 => pause, 3 => resume, 1 => key]
 }
 
+/// The wait after which a request gets a share of the permits regardless of its priority.
 fn ageing() -> impl Strategy<Value = Nanos> + Clone {
     seconds(vec![1, 10, 3600])
 }

@@ -189,22 +189,22 @@ impl Model {
         let smallest_tag = self.smallest_waiting_tag(priority).map_or(start, |first| first.min(start));
         let virtual_time = self.virtual_times.entry(priority).or_default();
         *virtual_time = smallest_tag.max(*virtual_time);
-        let amount = self.limit.weight(granted.acquire.cost, &granted.acquire.amounts);
+        let cost = self.limit.weight(granted.acquire.cost, &granted.acquire.amounts);
         let consumer = &granted.acquire.consumer;
         let budget = self.budgets.iter().find(|budget| budget.consumers.contains(consumer));
-        let weight = budget.map_or(1, |budget| budget.weight);
+        let consumer_weight = budget.map_or(1, |budget| budget.weight);
         self.tags.insert(
             fairness_key(granted),
-            start + u128::from(amount) * VIRTUAL_TIME_PER_COST / u128::from(weight),
+            start + u128::from(cost) * VIRTUAL_TIME_PER_COST / u128::from(consumer_weight),
         );
 
         let is_granted_by_age = self.is_oldest(granted) && self.has_aged(granted, now);
         self.grants_since_oldest = if is_granted_by_age { 0 } else { self.grants_since_oldest + 1 };
-        self.assert_no_starvation(granted, now);
+        self.count_grant_and_check_starvation(granted, now);
     }
 
     /// Checks that an aged request behind k older requests is granted within 4·(k + 1) permits.
-    fn assert_no_starvation(&mut self, granted: &Request, now: QueueTime) {
+    fn count_grant_and_check_starvation(&mut self, granted: &Request, now: QueueTime) {
         let all: Vec<_> = self.requests.iter().map(|request| (request.caller, request.arrival)).collect();
         let aged: Vec<_> = self.requests.iter().map(|request| self.has_aged(request, now)).collect();
         for (request, has_aged) in self.requests.iter_mut().zip(aged) {
@@ -217,7 +217,7 @@ impl Model {
                 }
             }
             request.grants_since_aged += 1;
-            let bound = 4 * (request.older_requests.len() as u64 + 1);
+            let bound = (GRANTS_BEFORE_OLDEST + 1) * (request.older_requests.len() as u64 + 1);
             let is_granted_now = request.caller == granted.caller;
             let is_within =
                 request.grants_since_aged < bound || (is_granted_now && request.grants_since_aged == bound);

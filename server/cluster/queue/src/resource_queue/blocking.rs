@@ -3,6 +3,9 @@
 //! There are two reasons to wait. Suppose a request costs 2. If its limit has only 1 left, the limiter denies it, and `block`
 //! puts it into that limit's line. If the limit has 3 left but a more urgent request waits for 5, `wait_behind` puts it behind
 //! that request. The similar requests that follow it (its flow) move with it.
+//!
+//! A request that needs two limits may *reserve places* in both lines, which normally hold back only lower priorities. Only one
+//! request of a resource has such a *reservation*. It is unrelated to a budget's *reserve*, which is a guaranteed share of a limit.
 
 use tollgate_limiter::{Line, Nanos, Obstacle, Passage};
 
@@ -24,6 +27,7 @@ pub(super) const RECHECK_AFTER: Nanos = Nanos::from_millis(100);
 impl ResourceQueue {
     /// Moves a request that the limiter denied into the wait line of the limit or other obstacle that blocks it.
     pub fn block(&mut self, candidate: &Candidate, obstacle: Obstacle) {
+        // Whether the request has been first in one limit's line before, while a second limit had no room.
         let lost_turn = self.flows.get(&candidate.flow).is_some_and(|flow| flow.lost_turn);
         self.update_reservation(candidate, &obstacle, lost_turn);
 
@@ -68,13 +72,14 @@ impl ResourceQueue {
     }
 
     /// Among the wait lines of the limits that the request needs, finds the first in which another request must be served before
-    /// it.
+    /// it. Each `Passage` is an amount of capacity that the request needs, with the line that waits for that capacity.
     pub fn find_line_with_request_ahead<'a>(
         &self,
         candidate: &Candidate,
         passages: &'a [Passage],
     ) -> Option<&'a Line> {
         for Passage { line, .. } in passages {
+            // `contender` ranks the request in this line. An aged request has waited long enough to overtake higher priorities.
             let contender = candidate.as_contender_in(line, passages);
             if self.lines.has_request_ahead_of(line, contender, candidate.is_aged) {
                 return Some(line);
@@ -95,6 +100,7 @@ impl ResourceQueue {
         backdated_by: Nanos,
     ) {
         let mut check_in = self.lines.due_in(line);
+        // A request that accepts any API key waits in the line for any key, because its best key can change.
         let any_key_line = candidate.any_key_line_for(line, passages);
         if any_key_line.is_some() || matches!(line, Line::Throttled { .. }) {
             // Time alone can unblock the request, so poll it.

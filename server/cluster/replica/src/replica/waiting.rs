@@ -106,6 +106,7 @@ impl<C> Replica<C> {
         let waiter = Waiter { acquire, waited_for, max_wait, caller: call };
         match waiters.queue.enter(waiter, self.machine.limiter(), queue_time) {
             Ok(waiter_id) => {
+                // `open` tracks where each request is, for `cancel`. It omits requests whose client did not ask to wait.
                 if may_wait {
                     waiters.open.track_in_queue(number, waiter_id, team);
                 }
@@ -160,6 +161,7 @@ impl<C> Replica<C> {
     }
 
     /// Adds a request that the queue has chosen to the log entry, unless its access token was revoked or expired while it waited.
+    /// `alternative` is the index of the chosen resource: 0 is the request's own, and 1 its first alternative.
     pub(super) fn propose_waiter(
         &mut self,
         waiter: Waiter<OpenCall<C>>,
@@ -219,7 +221,7 @@ impl<C> Replica<C> {
     }
 
     /// Returns a request to the command queue, because its resource was created from a template and has since been removed.
-    /// Proposing the request creates the resource again.
+    /// That queue holds the commands for the next log entries, and proposing the request creates the resource again.
     fn return_to_command_queue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>) {
         let Some(leadership) = &mut self.leadership else { return };
         if call.may_wait() {

@@ -1,3 +1,8 @@
+//! Tests the check of guarantee S10 on handwritten histories: a consumer's requests are served by priority, then by arrival, and
+//! a request that has left the queue is not proposed.
+//!
+//! `permit_with_slot(1, 0)` is a grant of permit 1 with slot 0.
+
 use std::ops::Range;
 
 use super::{super::history_builder::*, *};

@@ -24,63 +24,13 @@ use crate::{
 };
 
 impl Limiter {
-    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not found.
-    pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
-        let resource = match called {
-            CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,
-            CallTarget::Resource { resource, .. } => resource,
-        };
-        self.state_or_template(resource).map(|state| &*state.effective.feedback)
-    }
-
-    /// Whether there is such a resource, or a template that would create it.
-    pub fn has_resource(&self, name: &ResourceName) -> bool {
-        self.state_or_template(name).is_some()
-    }
-
-    /// Checks that a report names its key, which a resource with keys requires if the permit is no longer stored.
-    pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
-        let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
-        if has_keys && report.key.is_empty() {
-            return Err(CommandError::Invalid(Violation::new(
-                "key",
-                "is required: the permit is not remembered",
-            )));
-        }
-        Ok(())
-    }
-
-    /// Validates a report. If its permit was released recently, returns the labels of that permit's call.
-    fn check_report(&self, report: &Report) -> Result<Option<ReleasedCall>, CommandError> {
-        check_answer(&report.answer).map_err(CommandError::Invalid)?;
-        let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
-        request::check_key(&state.effective, &report.key).map_err(CommandError::Invalid)?;
-        // A permit's operation was checked at its grant, so a later redefinition must not invalidate reports about it.
-        if report.permit.is_none() {
-            known::check(&state.effective, &report.operation).map_err(CommandError::Invalid)?;
-        }
-        if report.permit.is_some_and(|permit| !self.was_granted(permit)) {
-            return Err(CommandError::PermitNotFound);
-        }
-        let permit = report.permit.and_then(|id| self.permits.get(id));
-        let released = report.permit.and_then(|id| state.released.get(id)).cloned();
-        if permit.is_some_and(|permit| permit.resource != report.resource) {
-            let problem = "is the id of a permit of another resource";
-            return Err(CommandError::Invalid(Violation::new("permit_id", problem)));
-        }
-        let is_permit_forgotten = report.permit.is_some() && permit.is_none() && released.is_none();
-        if is_permit_forgotten {
-            self.check_without_permit(report)?;
-        }
-        Ok(released)
-    }
-
     /// Applies a `Report` command, which gives feedback about a call without releasing a permit. Returns how long similar calls
     /// must now wait, and whether the call may be retried.
     pub(crate) fn report(&mut self, report: &Report) -> CommandResult {
         let released = self.check_report(report)?;
         let key = self.reported_key(report, released.as_ref());
         self.settle_running_call(report);
+        // If the call holds slots and got no response, start their `unanswered_hold`.
         self.note_unanswered_report(report);
         let was_reported = self.check_duplicate_and_record(report)?;
 
@@ -90,6 +40,7 @@ impl Limiter {
         let now = self.now;
         let newest_permit = PermitId(self.permits_granted);
         let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
+        // Older log versions ignore the report's endpoint.
         let no_endpoint = Label::default();
         let endpoint = if log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST {
             &report.endpoint
@@ -129,6 +80,31 @@ impl Limiter {
         Ok(CommandOutcome::Reported(wait, effects.retries))
     }
 
+    /// Validates a report. If its permit was released recently, returns the labels of that permit's call.
+    fn check_report(&self, report: &Report) -> Result<Option<ReleasedCall>, CommandError> {
+        check_answer(&report.answer).map_err(CommandError::Invalid)?;
+        let state = self.resources.get(&report.resource).ok_or(CommandError::ResourceNotFound)?;
+        request::check_key(&state.effective, &report.key).map_err(CommandError::Invalid)?;
+        // A permit's operation was checked at its grant, so a later redefinition must not invalidate reports about it.
+        if report.permit.is_none() {
+            known::check(&state.effective, &report.operation).map_err(CommandError::Invalid)?;
+        }
+        if report.permit.is_some_and(|permit| !self.was_granted(permit)) {
+            return Err(CommandError::PermitNotFound);
+        }
+        let permit = report.permit.and_then(|id| self.permits.get(id));
+        let released = report.permit.and_then(|id| state.released.get(id)).cloned();
+        if permit.is_some_and(|permit| permit.resource != report.resource) {
+            let problem = "is the id of a permit of another resource";
+            return Err(CommandError::Invalid(Violation::new("permit_id", problem)));
+        }
+        let is_permit_forgotten = report.permit.is_some() && permit.is_none() && released.is_none();
+        if is_permit_forgotten {
+            self.check_without_permit(report)?;
+        }
+        Ok(released)
+    }
+
     /// The API key that the reported call used. The permit's own key takes precedence over the key that the report names.
     fn reported_key(&self, report: &Report, released: Option<&ReleasedCall>) -> Label {
         let permit = report.permit.and_then(|id| self.permits.get(id));
@@ -164,6 +140,32 @@ impl Limiter {
         let memory_before = state.counter_memory();
         settle::on_report(state, debits, &report.answer, self.log_version, self.now);
         self.counter_bytes.change(memory_before, state.counter_memory());
+    }
+
+    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not found.
+    pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
+        let resource = match called {
+            CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,
+            CallTarget::Resource { resource, .. } => resource,
+        };
+        self.state_or_template(resource).map(|state| &*state.effective.feedback)
+    }
+
+    /// Whether there is such a resource, or a template that would create it.
+    pub fn has_resource(&self, name: &ResourceName) -> bool {
+        self.state_or_template(name).is_some()
+    }
+
+    /// Checks that a report names its key, which a resource with keys requires if the permit is no longer stored.
+    pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
+        let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
+        if has_keys && report.key.is_empty() {
+            return Err(CommandError::Invalid(Violation::new(
+                "key",
+                "is required: the permit is not remembered",
+            )));
+        }
+        Ok(())
     }
 }
 

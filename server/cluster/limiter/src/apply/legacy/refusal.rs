@@ -1,4 +1,5 @@
-//! Decides which calls must wait after the vendor has refused a call, and for how long.
+//! Decides which calls must wait after the vendor has refused a call, and for how long. Only the replay of log entries from
+//! before [`LogVersion::CONTROLLER_RESTRICTS`] uses this.
 //!
 //! The vendor's response determines the scope (the group of calls that must wait) if it names limits, or if the vendor's preset
 //! knows the scope. Otherwise the limits that apply to the call determine it: if all of them count only some calls, the vendor's
@@ -40,10 +41,11 @@ pub(in crate::apply) fn apply(
     answer: &VendorAnswer,
     is_retry: bool,
     has_lowered_slots: bool,
-    last_granted: PermitId,
+    newest_permit: PermitId,
     now: Stamp,
 ) {
     let answer = &*without_limits_of_model(call, answer);
+    // False if an operator has defined or resumed the resource since the call got its permit.
     let is_after_resource_change = call.is_after_resource_change(state);
     let wait = answer.wait.map(|wait| wait.min(state.effective.feedback.longest_wait));
     if has_lowered_slots && wait.is_none() {
@@ -82,14 +84,15 @@ pub(in crate::apply) fn apply(
     let has_new_information = is_after_resource_change && (!call.was_reported || wait.is_some());
     let wait_for_key = match scope {
         Some(_) if !has_new_information => None,
-        Some(scope) => pause_group(state, call, &scope, refusal, &answer.reason, last_granted, now),
+        Some(scope) => pause_group(state, call, &scope, refusal, &answer.reason, newest_permit, now),
         None => Some(refusal.wait),
     };
 
     // Third, slow down or pause the whole key. `ramp_up_after_pause` schedules the return to the full rate after a pause.
     let ResourceState { effective: definition, availability, conditions, .. } = state;
-    let mut until = None;
+    let mut key_paused_until = None;
     if let Some(wait) = wait_for_key {
+        // `NoRoom` means that the limit could not store another block.
         refusal.wait = if block_result == Some(BlockResult::NoRoom) { RefusalWait::Unstated } else { wait };
         if call.outcome == CallOutcome::Throttled && !refusal.was_reported {
             let paused = conditions.record_refusal(
@@ -97,18 +100,18 @@ pub(in crate::apply) fn apply(
                 call.key,
                 refusal,
                 call.log_version,
-                (last_granted, now.cluster),
+                (newest_permit, now.cluster),
             );
-            until = paused.filter(|_| refusal.wait == RefusalWait::Unstated);
+            key_paused_until = paused.filter(|_| refusal.wait == RefusalWait::Unstated);
         }
         if let (RefusalWait::Stated(wait), Some(BlockResult::NeedsKeyPause)) = (wait, block_result) {
-            until = Some(now.cluster + wait);
+            key_paused_until = Some(now.cluster + wait);
         }
     }
     for (key, until) in &blocked.fully_blocked_keys {
         conditions.ramp_up_after_pause(definition, key, *until, call.log_version, now.cluster);
     }
-    if let Some(until) = until {
+    if let Some(until) = key_paused_until {
         availability.pause_for_vendor(call.key, until, &answer.reason);
         conditions.ramp_up_after_pause(definition, call.key, until, call.log_version, now.cluster);
     }
@@ -117,11 +120,11 @@ pub(in crate::apply) fn apply(
 /// Drops the names of exhausted limits from a vendor's response that is about one LLM model. Those limits still have room for
 /// other models, so they must not decide which calls wait.
 fn without_limits_of_model<'a>(call: &ReportedCall, answer: &'a VendorAnswer) -> Cow<'a, VendorAnswer> {
-    let is_of_model = call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
+    let concerns_one_model = call.log_version >= LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST
         && answer.is_per_model
         && !answer.exhausted.is_empty()
         && !call.caller.operation_or_endpoint().is_empty();
-    match is_of_model {
+    match concerns_one_model {
         true => Cow::Owned(VendorAnswer { exhausted: Vec::new(), ..answer.clone() }),
         false => Cow::Borrowed(answer),
     }
@@ -196,7 +199,7 @@ fn pause_group(
     RefusalScope { calls, is_inferred, may_widen }: &RefusalScope,
     refusal: Refusal,
     reason: &Label,
-    last_granted: PermitId,
+    newest_permit: PermitId,
     now: Stamp,
 ) -> Option<RefusalWait> {
     if crate::seeded_bug!("refusal-holds-nobody") {
@@ -206,18 +209,20 @@ fn pause_group(
     let wait_of_other_groups = refused.refused_beside(calls, now.cluster).filter(|_| *may_widen);
     let wait_of_other_groups = wait_of_other_groups.filter(|_| !crate::seeded_bug!("refusal-never-widens"));
     // A pace of the whole key shows that the vendor's limit covers all of its calls, so this refusal is evidence for that pace.
-    let is_of_key = *may_widen
+    let is_key_backing_off = *may_widen
         && refusal.wait == RefusalWait::Unstated
         && call.log_version >= LogVersion::SLOWDOWNS_TRY_HIGHER_RATES
         && conditions.is_backing_off(call.key, now.cluster);
-    let wait_of_other_groups = wait_of_other_groups.or(is_of_key.then_some(Nanos::ZERO));
+    // A zero wait widens the refusal to the key, without stating a duration.
+    let wait_of_other_groups = wait_of_other_groups.or(is_key_backing_off.then_some(Nanos::ZERO));
     let rates = normal_rates(definition, call, calls);
+    // Record the refusal for the group. This fails if the table is full.
     if !refused.record_refusal(
         calls,
         *is_inferred,
         (rates, conditions),
         (refusal, reason),
-        (last_granted, now.cluster),
+        (newest_permit, now.cluster),
     ) {
         return Some(refusal.wait);
     }

@@ -23,6 +23,7 @@ const DESCRIBED_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Restrictions {
+    /// The waits and restrictions of each group. The methods name a key `calls`, and its value `group`.
     #[n(0)]
     by_group: CowMap<CallScope, RestrictedScope>,
     /// The combinations of labels that the stored groups use. A lookup tries only these. The set is cleared when the table
@@ -112,7 +113,8 @@ impl Restrictions {
         gate
     }
 
-    /// The groups that contain the call, and whose calls compete for permits at a reduced rate.
+    /// The groups that contain the call, and whose calls compete for permits: at the controller's reduced rate, or in the *ramp*
+    /// back to the full rate after a stated wait.
     pub(crate) fn paced(&self, call: &ScopedCall, now: ClusterTime) -> impl Iterator<Item = CallScope> {
         self.stored_groups_of(call).filter(move |(_, group)| group.is_paced(now)).map(|(calls, _)| calls)
     }
@@ -122,6 +124,7 @@ impl Restrictions {
         self.stored_groups_of(call).filter_map(move |(_, group)| group.probed_pause(now))
     }
 
+    /// Whether the controller has reduced the rate of a group that contains the call. Unlike `paced`, this ignores ramps.
     pub(crate) fn has_reduced_rate(&self, call: &ScopedCall, now: ClusterTime) -> bool {
         self.stored_groups_of(call).any(|(_, group)| group.has_reduced_rate(now))
     }

@@ -14,7 +14,7 @@ pub(in crate::state) const PATIENCE: u32 = 3;
 
 /// An operation or endpoint is broken after this many failures without a success, of at least this many different calls.
 const BROKEN_FAILURES: u32 = 10;
-const BROKEN_CALLS: u32 = 3;
+const BROKEN_FIRST_TRIES: u32 = 3;
 
 /// The capacity of `streaks`. One more failing action clears the table.
 const STREAKS_MAX: usize = 16;
@@ -44,6 +44,7 @@ impl FailingActions {
             // The outcome is neither a success nor a failure.
             None => {}
             Some(true) => {
+                // Nothing has failed since this success. A success without an action is no evidence, so `failing` is `None`.
                 (self.last_served, self.failing) =
                     (action.clone(), Some(Label::default()).filter(|_| !action.is_empty()));
                 self.streaks.retain(|other| other != action);
@@ -53,6 +54,7 @@ impl FailingActions {
                 *self = FailingActions::default()
             }
             Some(false) => {
+                // `failing` names this action if no other has failed since the success, and is otherwise `None`.
                 self.failing = self
                     .failing
                     .take()
@@ -77,7 +79,7 @@ impl FailingActions {
     pub fn is_broken(&self, action: &Label) -> bool {
         let streak = self.streaks.get(action).filter(|_| !self.last_served.is_empty());
         streak.is_some_and(|(_, (failures, first_tries))| {
-            *failures >= BROKEN_FAILURES && *first_tries >= BROKEN_CALLS
+            *failures >= BROKEN_FAILURES && *first_tries >= BROKEN_FIRST_TRIES
         })
     }
 }

@@ -5,7 +5,7 @@
 use proptest::{option, prelude::*};
 use tollgate_definitions::{
     file,
-    message::{definition, resource},
+    message::{definition as from_wire, resource as stored_to_wire},
 };
 use tollgate_limiter::{Resource, StoredResource};
 use tollgate_proto::v1::{self, limit::Kind};
@@ -207,7 +207,7 @@ prop_compose! {
 
 fn to_wire(parsed: &Resource) -> v1::Resource {
     let generation = 0;
-    resource(StoredResource::new(parsed.clone(), generation))
+    stored_to_wire(StoredResource::new(parsed.clone(), generation))
 }
 
 proptest! {
@@ -216,14 +216,14 @@ proptest! {
 
     #[test]
     fn an_accepted_resource_definition_is_unchanged_by_conversion_to_protobuf_or_toml(wire in wire_resource()) {
-        let Ok(parsed) = definition(wire) else { return Ok(()) };
+        let Ok(parsed) = from_wire(wire) else { return Ok(()) };
         prop_assert_eq!(parsed.validate(), Ok(()));
-        prop_assert_eq!(definition(to_wire(&parsed)), Ok(parsed.clone()));
+        prop_assert_eq!(from_wire(to_wire(&parsed)), Ok(parsed.clone()));
 
         let text = file::write(&[to_wire(&parsed)]);
         let read = Presets::embedded().read_resources(&text);
         prop_assert!(read.is_ok(), "{:?}\n{}", read, text);
-        prop_assert_eq!(definition(read.unwrap().remove(0)), Ok(parsed));
+        prop_assert_eq!(from_wire(read.unwrap().remove(0)), Ok(parsed));
     }
 
     #[test]

@@ -1,4 +1,7 @@
 //! The table of the routes that the OpenAPI document describes.
+//!
+//! Response schemas are inferred from samples. `response_schema` builds samples of the named protobuf message, and converts them
+//! to JSON with the given function. `schema_of` takes JSON samples directly.
 
 use serde_json::{Value, json};
 use tollgate_definitions::json as definition;

@@ -3,6 +3,8 @@
 //! A *grant* is one account's OAuth authorization, and its *record* holds the current tokens. A vendor may revoke the grant if a
 //! refresh token is used twice. So a proxy first locks the record, and then claims the refresh token in the cluster. The claim
 //! also stops proxies that do not share a store (the proxy's database).
+//!
+//! A refresh token that is configured as *reusable* needs no claim, and no lock while the store is down.
 
 use std::time::Duration;
 
@@ -34,6 +36,7 @@ impl Grant {
     /// proxy has stored if possible, and otherwise asks the vendor.
     ///
     /// `first_refresh_token` is the token with which the grant was set up. It identifies the grant across all rotations.
+    /// `trigger` says whether a request needs the token, or the proxy refreshes it by itself.
     pub(super) async fn rotate(
         &self,
         first_refresh_token: &str,
@@ -143,7 +146,8 @@ impl Grant {
         let began = clock::unix_seconds();
         let issued = self.endpoint.request(Some(&record.refresh_token)).await;
         record.update(&issued, self.endpoint.fingerprint(), began);
-        if record.version > version_before {
+        let has_new_refresh_token = record.version > version_before;
+        if has_new_refresh_token {
             self.context.vault.save_to_fallback_file(&record).await;
         }
         self.context.vault.last_seen.update(&record);
@@ -176,13 +180,15 @@ impl Grant {
     ) {
         let mut is_in_fallback_file = false;
         let mut tries_at_shutdown = 0;
-        while let Err(problem) = locked.save(record).await
-            && has_new_refresh_token
-        {
+        while let Err(problem) = locked.save(record).await {
+            if !has_new_refresh_token {
+                return;
+            }
             // Show the failure to the calls that wait for this refresh.
             self.record_failure(self.endpoint.temporary_error(&problem));
-            is_in_fallback_file =
-                is_in_fallback_file || self.context.vault.save_to_fallback_file(record).await;
+            if !is_in_fallback_file {
+                is_in_fallback_file = self.context.vault.save_to_fallback_file(record).await;
+            }
             if self.bypasses_store() {
                 self.context.vault.last_seen.update(record);
                 return;
