@@ -2,6 +2,9 @@
 //! consumers, then by arrival. Every fourth permit goes to the oldest request instead, if it has waited for the resource's
 //! `ageing` time.
 //!
+//! A *flow* is a group of waiting requests with the same consumer, priority and limits. An `Arrival` identifies one request, and
+//! sorts by the time at which it began to wait.
+//!
 //! The parameter `aged_cutoff` is a cutoff time: requests that arrived at or before it have waited for the `ageing` time.
 
 #[cfg(test)]
@@ -21,8 +24,7 @@ use super::{
 /// has waited for the resource's `ageing` time. This prevents starvation.
 const GRANTS_BEFORE_OLDEST: u8 = 3;
 
-/// A wait line: the requests that one limit or other obstacle blocks. Of each flow (group of similar requests), it holds only the
-/// first request.
+/// A wait line: the requests that one limit or other obstacle blocks. Of each flow, it holds only the first request.
 #[derive(Debug, Default)]
 pub(crate) struct LineQueue {
     /// The fair-queueing order of the consumers at each priority.
@@ -51,6 +53,7 @@ pub(crate) struct Contender<'a> {
     pub flow: FlowId,
     pub key: &'a FlowKey,
     pub arrival: Arrival,
+    /// Whether the request has already waited in a line. If so, its consumer may start ahead of those that wait here.
     pub seniority: Seniority,
 }
 
@@ -90,7 +93,7 @@ impl LineQueue {
         }
     }
 
-    /// Updates the position of a flow (group of similar requests) after its first request has changed from `old` to `new`.
+    /// Updates the position of a flow after its first request has changed from `old` to `new`.
     pub fn replace_head(&mut self, key: &FlowKey, old: Arrival, new: Arrival) {
         if let Some(entry) = self.by_age.remove(&old) {
             self.by_age.insert(new, entry);
@@ -136,6 +139,7 @@ impl LineQueue {
 
     /// Records that the `contender` request got a permit through this wait line. The permit counts against its consumer's fair
     /// share, and towards the number of permits after which a long-waiting request is preferred.
+    /// The share is charged the request's cost, `amount`, divided by the consumer's `weight`.
     pub fn charge_grant(&mut self, contender: Contender, amount: u64, weight: u32, aged_cutoff: ArrivedAt) {
         let is_oldest = self.by_age.first_key_value().is_none_or(|(oldest, _)| contender.arrival <= *oldest);
         let is_granted_by_age = is_oldest && contender.arrival.at <= aged_cutoff;

@@ -1,4 +1,6 @@
 //! A client's report of how a vendor call ended, with the rate-limit information from the vendor's response.
+//!
+//! A *key* is the name of one of the resource's API keys at the vendor. An *answer* is what was read from the vendor's response.
 
 use std::collections::BTreeMap;
 
@@ -132,6 +134,12 @@ pub struct VendorAnswer {
     pub blames_credential: bool,
 }
 
+impl VendorAnswer {
+    /// The longest wait that one response can cause, which bounds the damage of a wrong header. If the vendor still throttles
+    /// calls afterwards, its next response says so again.
+    pub const LONGEST_WAIT: Nanos = Nanos::from_secs(3600);
+}
+
 /// A vendor's quota of which nothing is left, as standard headers such as `RateLimit` report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SpentQuota {
@@ -141,12 +149,6 @@ pub struct SpentQuota {
     /// The size of the quota, if the vendor states it.
     #[n(1)]
     pub amount: Option<u64>,
-}
-
-impl VendorAnswer {
-    /// The longest wait that one response can cause, which bounds the damage of a wrong header. If the vendor still throttles
-    /// calls afterwards, its next response says so again.
-    pub const LONGEST_WAIT: Nanos = Nanos::from_secs(3600);
 }
 
 /// The figures that a vendor reported for one limit.

@@ -5,7 +5,8 @@
 //!
 //! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
 //! order, such as the updates of one record. A *try* is an attempt that counts towards the call's retry limit, after which the
-//! call ends as a dead letter. Attempts that fail because of a rate limit or an outage do not count.
+//! call ends as a *dead letter*, in the state `failed` or `unknown`. Attempts that fail because of a rate limit or an outage do
+//! not count.
 
 use tollgate_client::Retries;
 use tollgate_store::State;
@@ -21,7 +22,7 @@ const TRIES_IF_NOT_PERFORMED: u32 = 12;
 #[derive(Clone, Copy)]
 pub struct AttemptFacts {
     pub verdict: Verdict,
-    /// How likely this kind of failure is to affect other calls too.
+    /// How likely this kind of failure is to affect other calls too. Unlike the `FailureScope`, it ignores the line's history.
     pub reach: Reach,
     /// Whether the proxy would retry after this verdict if the call were not deferred.
     pub may_repeat: bool,
@@ -49,7 +50,7 @@ pub enum Consequence {
     PauseLine,
     /// The call waits, and a few other calls show whether the line must pause.
     ProbeWithOtherCalls,
-    /// The next call of the chain goes first.
+    /// The next call of the chain goes first, and its result shows whether only this call fails.
     StepAside {
         /// Whether the next call may only go first if it is safe to repeat.
         needs_repeatable: bool,
@@ -88,14 +89,15 @@ impl AttemptFacts {
         if self.waits_for_limit() {
             return Consequence::WaitForLimit;
         }
+        // Without a scope, the call has succeeded, was partly performed, or has no failure that waiting would cure.
         let Some(scope) = scope else { return Consequence::Finish(self.final_state()) };
-        let is_vendor_error = self.verdict.cause == Cause::Vendor;
         if !self.can_wait() {
             return match scope {
                 FailureScope::AllCalls => Consequence::FinishAndPauseLine(self.final_state()),
                 _ => Consequence::Finish(self.final_state()),
             };
         }
+        let is_vendor_error = self.verdict.cause == Cause::Vendor;
         match scope {
             FailureScope::AllCalls if self.reach == Reach::All => Consequence::PauseLine,
             FailureScope::AllCalls => Consequence::ProbeWithOtherCalls,
@@ -214,7 +216,7 @@ mod tests {
         let last_locked = AttemptFacts { tries: TRIES_IF_NOT_PERFORMED - 1, ..locked };
         let rejected = post(Performed::No, Cause::Credential);
         let all_rejected = AttemptFacts { reach: Reach::All, ..rejected };
-        // The case, the attempt, the finding, the consequence, and whether the attempt uses a try.
+        // The case, the attempt, the scope, the consequence, and whether the attempt uses a try.
         let cases = [
             ("a POST fails alone", failed_post, FailureScope::ThisCall, Finish(State::Unknown), false),
             ("a POST fails first", failed_post, FailureScope::Undecided, Finish(State::Unknown), false),

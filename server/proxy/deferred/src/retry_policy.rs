@@ -56,9 +56,10 @@ pub struct RetryPolicy<'a> {
     pub problem_age: Duration,
 }
 
-/// The next state of a call, and the message for its line.
+/// What to do with a call and with its line. For a call that was sent, this is its [`Consequence`] with the delays filled in.
 pub struct Decision {
     pub next: NextState,
+    /// Tells the line whether to continue, to probe with other calls, or to pause.
     pub progress: Progress,
 }
 
@@ -67,8 +68,10 @@ pub enum NextState {
     Finish(State),
     /// The call waits again for at least this long.
     Wait(Duration),
-    /// The next call of the chain goes first, if there is one. Otherwise the call waits.
+    /// The next call of the chain goes first, if there is one. Otherwise the call waits. The next call's result shows whether
+    /// only this call fails.
     StepAside {
+        /// Whether the next call may only go first if it is safe to repeat.
         needs_repeatable: bool,
     },
 }
@@ -163,6 +166,7 @@ impl RetryPolicy<'_> {
     }
 
     /// Decides the next state of a call that was sent. A failure that affects only this call counts towards its retry limit.
+    /// `journal` holds the call's count of tries, and the time at which the attempt began.
     pub async fn decide(&self, classified: &ClassifiedAttempt<'_>, journal: &mut Journal) -> Decision {
         let is_throttled_alone = self.history.lock().is_throttled_alone(self.call.id);
         let facts = classified.facts(journal.attempt.tries, is_throttled_alone);
@@ -171,6 +175,7 @@ impl RetryPolicy<'_> {
         {
             self.history.lock().record_success(sent_at, self.store.now());
         }
+        // Only a failure that other calls may share has a scope, which says whether they do.
         let mut scope = None;
         if facts.may_affect_all_calls() {
             scope = Some(self.record_failure(classified, &facts).await);

@@ -12,7 +12,7 @@ use crate::{Retries, model::*, state::MAX_COUNTER_BYTES};
 
 const SECOND: Nanos = Nanos::from_secs(1);
 
-/// A limiter and the current time.
+/// Stands for the whole cluster: its limiter and the current time.
 #[derive(Default)]
 struct Fleet {
     limiter: Limiter,
@@ -125,7 +125,7 @@ fn new_leases_are_refused_at_the_cluster_wide_maximum() {
     assert_eq!(fleet.limiter.resources, before.resources);
     // Requests that need no lease are still granted.
     assert!(all_granted(&fleet.acquire("c", 1)));
-    // A request falls back to a resource that needs no lease.
+    // A request falls back to a resource that needs no lease. Alternatives count from 1, as 0 is the request's own resource.
     let Command::Acquire(mut with_fallback) = acquire("a", "c0") else { unreachable!() };
     let alternative = Alternative {
         resource: ResourceName::new("c").unwrap(),
@@ -204,7 +204,9 @@ fn creating_or_updating_a_resource_fails_if_its_counters_would_exceed_the_memory
     let answers = fleet.apply(&(0..504).map(create).collect::<Vec<_>>());
     assert_eq!(answers.last(), full.first());
     // Deleting a resource makes room for another.
-    let delete = DeleteResource { name: ResourceName::new("b0").unwrap(), generation: 0, force: false };
+    let any_generation = 0;
+    let delete =
+        DeleteResource { name: ResourceName::new("b0").unwrap(), generation: any_generation, force: false };
     let created = fleet.apply(&[Command::DeleteResource(delete), create(504)]).pop().unwrap();
     assert!(created.is_ok(), "{created:?}");
 }

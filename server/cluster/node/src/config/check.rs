@@ -2,6 +2,9 @@
 //!
 //! A fault is an error in one setting. The helpers here add their faults to a shared list and still return a value, so that the
 //! operator sees all faults at once. In this file, the type `Pause` is simply a configured duration.
+//!
+//! A node finds its cluster in one of three ways. With `peers`, the cluster assigns the node's id. With `members`, the operator
+//! lists all nodes and their ids. With `join`, the operator chooses the id, and the node learns the members from the leader.
 
 use std::{
     collections::BTreeMap,
@@ -235,8 +238,9 @@ fn check_listen(settings: &Settings, faults: &mut Faults) -> Listen {
     for (key, address) in
         [("listen.client", listen.client), ("listen.peer", listen.peer), ("listen.http", listen.http)]
     {
+        let earlier_setting = setting_by_address.insert(address, key);
         // Port 0 never conflicts: the system picks a different free port each time.
-        if let Some(other) = setting_by_address.insert(address, key)
+        if let Some(other) = earlier_setting
             && address.port() != 0
         {
             faults.add(key, format_args!("{address} is already the address of {other}"));
@@ -286,8 +290,11 @@ fn check_members(members: &[Member], faults: &mut Faults) {
         let key = |field: &str| format!("cluster.members[{index}].{field}");
         if member.id == 0 {
             faults.add(&key("id"), "is required, and must be 1 or more");
-        } else if let Some(other) = index_by_id.insert(member.id, index) {
-            faults.add(&key("id"), format!("{} is already the id of members[{other}]", member.id));
+        } else {
+            let earlier_index = index_by_id.insert(member.id, index);
+            if let Some(other) = earlier_index {
+                faults.add(&key("id"), format!("{} is already the id of members[{other}]", member.id));
+            }
         }
         for (field, address) in [
             ("peer", &member.peer_address),
@@ -301,8 +308,11 @@ fn check_members(members: &[Member], faults: &mut Faults) {
                 }
             } else if let Err(problem) = address::check(address) {
                 faults.add(&key(field), format_args!("`{address}` {problem}"));
-            } else if let Some(other) = setting_by_address.insert(address, key(field)) {
-                faults.add(&key(field), format_args!("{address} is already the address of {other}"));
+            } else {
+                let earlier_setting = setting_by_address.insert(address, key(field));
+                if let Some(other) = earlier_setting {
+                    faults.add(&key(field), format_args!("{address} is already the address of {other}"));
+                }
             }
         }
     }

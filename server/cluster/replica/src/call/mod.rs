@@ -33,6 +33,9 @@ pub use self::{
 };
 use super::members::{Member, NodeId};
 
+/// The number of a request's first attempt. The number 0 means the same.
+const FIRST_ATTEMPT: u32 = 1;
+
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Call {
@@ -110,7 +113,7 @@ pub enum Call {
     #[n(21)]
     AskProxies(#[n(0)] ProxyRequest),
     /// A call that the audit log records, together with who made it. Only the node's request router adds this wrapper, always
-    /// outside the token wrapper.
+    /// outside the token wrapper. Of the methods in this file, only [`Call::token`] looks inside it.
     #[n(20)]
     OfActor {
         /// The caller to record in the audit log.
@@ -197,8 +200,7 @@ impl Call {
         if let Call::Command { attempt, .. } = self.without_token_mut()
             && times > 0
         {
-            // Both 0 and 1 mean a first attempt, so count on from 1.
-            *attempt = (*attempt).max(1).saturating_add(times);
+            *attempt = (*attempt).max(FIRST_ATTEMPT).saturating_add(times);
         }
     }
 
@@ -206,8 +208,7 @@ impl Call {
     /// because an earlier attempt may have been granted.
     pub fn count_attempt(&mut self) {
         if let Call::Command { attempt, .. } = self.without_token_mut() {
-            // Use at least 2, because both 0 and 1 mean a first attempt.
-            *attempt = attempt.saturating_add(1).max(2);
+            *attempt = attempt.saturating_add(1).max(FIRST_ATTEMPT + 1);
         }
     }
 
@@ -280,7 +281,7 @@ impl Call {
         {
             // Each team (group of tokens) has its own namespace of request ids.
             let id = match acquire.team {
-                Some(token) => generate_id().of_team(token),
+                Some(team) => generate_id().of_team(team),
                 None => generate_id(),
             };
             Arc::make_mut(acquire).request_id = Some(id);

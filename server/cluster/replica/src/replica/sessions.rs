@@ -15,7 +15,7 @@ use super::{
     open_requests::OpenRequests,
 };
 
-/// The sessions in one term of this node as the leader. Times are by its monotonic clock.
+/// The sessions in one term of this node as the leader. Times are by its monotonic clock. `C` is where a call's reply goes.
 pub(super) struct Sessions<C> {
     pub by_worker: BTreeMap<Worker, Session<C>>,
     /// When the leader last looked for silent sessions.
@@ -87,6 +87,7 @@ impl<C> Session<C> {
             return;
         }
         self.waiting.retain(|number| open.contains(*number));
+        // A permit follows the session if it is live, and its slots would be freed when the session goes silent.
         self.permits.retain(|permit| limiter.follows_session(*permit, worker.team, &worker.session));
         self.pruned_size = self.waiting.len() + self.permits.len();
     }

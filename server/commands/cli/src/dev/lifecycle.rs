@@ -109,7 +109,10 @@ pub async fn wait_until_ready(client: &Client) -> Result<GetClusterResponse, Fai
 /// reported). Until then, a new cluster refuses newer features such as templates.
 fn is_ready(view: &GetClusterResponse) -> bool {
     view.leader_id != NO_LEADER
-        && view.members.iter().all(|member| member.reachable && (1..=view.rules).contains(&member.rules))
+        && view.members.iter().all(|member| {
+            let has_reported_version = member.rules > 0;
+            member.reachable && has_reported_version && member.rules <= view.rules
+        })
 }
 
 /// Waits until a node exits, and returns an error with the end of that node's log.
@@ -124,7 +127,7 @@ pub async fn fail_on_first_exit(layout: &Layout, nodes: &mut Vec<Node>) -> Failu
     ))
 }
 
-/// Waits until any node exits, and removes it from `nodes`.
+/// Waits until any node exits, and removes it from `nodes`. Also returns a description of its exit status.
 pub async fn next_exit(nodes: &mut Vec<Node>) -> (Node, String) {
     let (exit_text, index, _) = select_all(nodes.iter_mut().map(|node| Box::pin(node.ended()))).await;
     (nodes.swap_remove(index), exit_text)

@@ -46,6 +46,7 @@ pub fn resource<'i>(
 
     // Merge the file's lists with the preset's.
     let merged_limits = read_limits(reader, limit_sections, preset_limits.clone());
+    // A preset may pair a window with a token bucket. If the file changes only the window, scale the bucket to match.
     resource.limits = spread::rescale_buckets(merged_limits, &preset_limits);
     resource.limits.extend(short_limits.into_iter().map(v1::Limit::from));
     append_preset_costs(&mut resource.operation_costs, preset_costs);

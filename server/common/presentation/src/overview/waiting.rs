@@ -32,19 +32,6 @@ pub struct Waiting {
     pub total: WaitingCalls,
 }
 
-/// The part of a backlog (a resource's deferred calls) that belongs to none of its listed imports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OtherCalls {
-    /// Calls that have not finished.
-    pub waiting: u64,
-    /// Waiting calls that are paused.
-    pub paused: u64,
-    /// Calls that have failed for good.
-    pub failed: u64,
-    /// Calls whose outcome is unknown: the vendor may have performed them.
-    pub unknown: u64,
-}
-
 /// Where the overview shows a resource's calls.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
@@ -70,12 +57,12 @@ struct Proxied {
 impl From<&GetOverviewResponse> for Waiting {
     fn from(overview: &GetOverviewResponse) -> Waiting {
         let totals = overview.totals.unwrap_or_default();
-        let mut proxied_by_row = proxied_by_row(&overview.proxies, &overview.resources);
+        let mut proxied_by_place = proxied_by_place(&overview.proxies, &overview.resources);
         let mut rows = Vec::new();
         let mut total = WaitingCalls::default();
         let mut queued_uncounted = totals.waiting;
         for (index, row) in overview.resources.iter().enumerate() {
-            let proxied = proxied_by_row.remove(&Place::Row(index));
+            let proxied = proxied_by_place.remove(&Place::Row(index));
             let calls = proxied.unwrap_or_default().with_queue(row.waiting, row.oldest_wait);
             rows.push(calls);
             // Proxies may report an instance's calls under its template. The instance's queue overlaps with those calls, so it
@@ -87,33 +74,9 @@ impl From<&GetOverviewResponse> for Waiting {
                 queued_uncounted = queued_uncounted.saturating_sub(row.waiting);
             }
         }
-        let proxied_off_page = proxied_by_row.remove(&Place::OffPage).unwrap_or_default();
+        let proxied_off_page = proxied_by_place.remove(&Place::OffPage).unwrap_or_default();
         total.add(proxied_off_page.with_queue(queued_uncounted, totals.oldest_wait));
         Waiting { rows, total }
-    }
-}
-
-impl From<&DeferredCalls> for OtherCalls {
-    fn from(backlog: &DeferredCalls) -> OtherCalls {
-        let DeferredCalls { mut waiting, mut paused, mut failed, mut unknown, .. } = *backlog;
-        for import in &backlog.imports {
-            waiting = waiting.saturating_sub(import.waiting);
-            paused = paused.saturating_sub(import.paused);
-            failed = failed.saturating_sub(import.failed);
-            unknown = unknown.saturating_sub(import.unknown);
-        }
-        OtherCalls { waiting, paused, failed, unknown }
-    }
-}
-
-impl OtherCalls {
-    /// `running`, `paused` or `finished`.
-    pub fn state(&self) -> &'static str {
-        match self.waiting {
-            0 => "finished",
-            waiting if self.paused >= waiting => "paused",
-            _ => "running",
-        }
     }
 }
 
@@ -140,7 +103,7 @@ impl Proxied {
 }
 
 /// Sums the reports by the place of their resource.
-fn proxied_by_row(proxies: &[ProxyOverview], rows: &[ResourceOverview]) -> BTreeMap<Place, Proxied> {
+fn proxied_by_place(proxies: &[ProxyOverview], rows: &[ResourceOverview]) -> BTreeMap<Place, Proxied> {
     let index_by_name = rows.iter().enumerate().map(|(index, row)| (row.name.as_str(), index)).collect();
     let mut sums = BTreeMap::<_, Proxied>::new();
     let upstreams = proxies.iter().filter_map(|proxy| proxy.upstream.as_ref());
@@ -171,6 +134,43 @@ fn find_place(index_by_name: &BTreeMap<&str, usize>, resource: &str) -> Place {
     templates
         .find_map(|template| index_by_name.get(template.as_str()).copied())
         .map_or(Place::OffPage, Place::Row)
+}
+
+/// The part of a backlog (a resource's deferred calls) that belongs to none of its listed imports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OtherCalls {
+    /// Calls that have not finished.
+    pub waiting: u64,
+    /// Waiting calls that are paused.
+    pub paused: u64,
+    /// Calls that have failed for good.
+    pub failed: u64,
+    /// Calls whose outcome is unknown: the vendor may have performed them.
+    pub unknown: u64,
+}
+
+impl From<&DeferredCalls> for OtherCalls {
+    fn from(backlog: &DeferredCalls) -> OtherCalls {
+        let DeferredCalls { mut waiting, mut paused, mut failed, mut unknown, .. } = *backlog;
+        for import in &backlog.imports {
+            waiting = waiting.saturating_sub(import.waiting);
+            paused = paused.saturating_sub(import.paused);
+            failed = failed.saturating_sub(import.failed);
+            unknown = unknown.saturating_sub(import.unknown);
+        }
+        OtherCalls { waiting, paused, failed, unknown }
+    }
+}
+
+impl OtherCalls {
+    /// `running`, `paused` or `finished`.
+    pub fn state(&self) -> &'static str {
+        match self.waiting {
+            0 => "finished",
+            waiting if self.paused >= waiting => "paused",
+            _ => "running",
+        }
+    }
 }
 
 #[cfg(test)]

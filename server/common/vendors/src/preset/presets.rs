@@ -1,4 +1,7 @@
 //! The set of presets by vendor, both built-in and added by the user.
+//!
+//! A *preset* describes one vendor's limits and responses. A *plan* is one of that vendor's tiers or products. A preset's
+//! `[usage]` table says how the vendor reports LLM tokens.
 
 use std::{
     cell::LazyCell,
@@ -128,13 +131,13 @@ impl Presets {
         })
     }
 
-    /// A fault for each route whose `usage` or `model` names no preset with a `[usage]` table, among these presets and `own`.
+    /// A fault for each route whose `usage` or `model` names no preset with a `[usage]` table, among these presets and `extra`.
     pub fn unknown_usages<'p>(
         &'p self,
         routes: &Routes,
-        own: impl IntoIterator<Item = &'p Preset>,
+        extra: impl IntoIterator<Item = &'p Preset>,
     ) -> Vec<Fault> {
-        let with_usage = self.with_usage().chain(own).filter(|preset| preset.usage.is_some());
+        let with_usage = self.with_usage().chain(extra).filter(|preset| preset.usage.is_some());
         // Collecting the names parses presets, so do it only if a route needs them.
         let names =
             LazyCell::new(|| with_usage.map(|preset| preset.vendor.as_str()).collect::<BTreeSet<_>>());

@@ -1,4 +1,7 @@
-//! Reads the [`Profile`] of a vendor from TOML.
+//! Reads the [`Profile`] of a vendor from TOML: how its responses state limits and errors.
+//!
+//! `[[header]]` says what a figure in a header means, and `[[field]]` does so for a JSON body. `[[limited]]` recognises a refusal
+//! because of a limit, and `[[error]]` says what is to blame for an error.
 //!
 //! ```toml
 //! [[header]]
@@ -260,14 +263,15 @@ fn refusal_pattern<'i>(reader: &mut Reader<'i>, mut section: Section<'_, 'i>) ->
         time_follows: reader.text(&mut section, "time_follows"),
         wait: reader.duration(&mut section, "wait"),
         default_wait: reader.duration(&mut section, "default_wait"),
-        scope: scope(reader, &mut section),
+        scope: concerned_labels(reader, &mut section),
         is_not_performed: reader.boolean(&mut section, "not_performed").unwrap_or(false),
     };
     reader.finish(section);
     pattern
 }
 
-fn scope<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<Vec<CallLabel>> {
+/// Reads `concerns`: the labels that other calls must share with a refused call to be paused too.
+fn concerned_labels<'i>(reader: &mut Reader<'i>, section: &mut Section<'_, 'i>) -> Option<Vec<CallLabel>> {
     let words = reader.texts(section, "concerns")?;
     let label = |word: &String| CALL_LABELS.iter().find(|(known, _)| known == word).map(|(_, label)| *label);
     let labels = words.iter().map(label).collect::<Option<Vec<_>>>();

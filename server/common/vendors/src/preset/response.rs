@@ -1,4 +1,7 @@
 //! Finds the error codes of a response with a preset, and the refusals that a successful batch or stream contains.
+//!
+//! A [`Report`] holds what one response says about the vendor's limits. A *refusal* is a response that rejects a call because of
+//! a limit, which sets `Report::limited`. `Report::is_partial` means that the vendor may have performed the rest of the call.
 
 use jiff::Timestamp;
 
@@ -16,9 +19,12 @@ const CODES_MAX: usize = 64;
 /// The HTTP status of a batch that stopped at a failed part.
 const FAILED_DEPENDENCY: u16 = 424;
 
+/// Stands in for the time of receipt where the caller gives none.
+const UNKNOWN_TIME: Timestamp = Timestamp::UNIX_EPOCH;
+
 impl Preset {
-    /// The error codes and messages in a response body, in the order of `code_at`. Empty if the body exceeds 8 KiB. For a SOAP
-    /// fault, returns the fault's code and message.
+    /// The error codes and messages in a response body, in the order of the JSON pointers in `code_at`. Empty if the body
+    /// exceeds 8 KiB. For a SOAP fault, returns the fault's code and message.
     pub fn codes_in(&self, body: &[u8]) -> Vec<String> {
         if let Some(fault) = soap::fault(body) {
             return vec![fault.code, fault.message];
@@ -103,6 +109,7 @@ impl Preset {
                         inner.push(report);
                     }
                 }
+                // An excerpt is a JSON value that is cut down to `fields`.
                 Piece::Excerpt(event) if reader.is_event_stream() => {
                     let report = self.read_one(status, headers, event.to_string().as_bytes(), received_at);
                     if report.is_refusal_or_known_error() {
@@ -118,13 +125,13 @@ impl Preset {
     /// The report on one response of a batch, if it is a refusal. Absolute times are used only if the response has a `Date`
     /// header.
     pub fn refusal_in(&self, part: &PartResponse) -> Option<Report> {
-        let report = self.read_part(part, Timestamp::UNIX_EPOCH);
+        let report = self.read_part(part, UNKNOWN_TIME);
         report.limited.then_some(report)
     }
 
     /// The report on a response, based only on its status and body.
     pub fn classify(&self, status: u16, body: &[u8]) -> Report {
-        self.read_one(status, &[], body, Timestamp::UNIX_EPOCH)
+        self.read_one(status, &[], body, UNKNOWN_TIME)
     }
 
     pub(crate) fn read_part(&self, part: &PartResponse, received_at: Timestamp) -> Report {

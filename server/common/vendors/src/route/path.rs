@@ -35,6 +35,7 @@ pub(super) fn decode(path: &str) -> Cow<'_, str> {
     percent_decode_str(path).decode_utf8_lossy()
 }
 
+/// Splits and normalises a path after decoding, so that `a%2Fb` gives two segments. `with_encoded_separators` is the other reading.
 pub(super) fn segments(decoded: &str) -> Vec<&str> {
     normalise(decoded.split(['/', '\\']))
 }

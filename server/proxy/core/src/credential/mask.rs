@@ -72,7 +72,7 @@ impl Mask {
     }
 
     /// How many bytes at the end of `data` may be the start of the secret.
-    fn undecided(&self, data: &[u8]) -> usize {
+    fn partial_match_len(&self, data: &[u8]) -> usize {
         let overlap =
             |spelling: &Vec<u8>| (1..spelling.len()).rfind(|length| data.ends_with(&spelling[..*length]));
         self.spellings.iter().filter_map(overlap).max().unwrap_or(0)
@@ -99,13 +99,15 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MaskedBody<B> {
                 }
                 return Poll::Ready(this.trailers.take().map(Ok));
             }
-            match ready!(Pin::new(&mut this.body).poll_frame(cx)).transpose()?.map(Frame::into_data) {
+            let frame = ready!(Pin::new(&mut this.body).poll_frame(cx)).transpose()?;
+            // `into_data` returns a frame of trailers as `Err`.
+            match frame.map(Frame::into_data) {
                 Some(Ok(data)) => {
                     this.held.extend_from_slice(&data);
                     this.mask.hide(&mut this.held);
-                    let decided = this.held.len() - this.mask.undecided(&this.held);
-                    if decided > 0 {
-                        return Poll::Ready(Some(Ok(Frame::data(this.held.split_to(decided).freeze()))));
+                    let safe_len = this.held.len() - this.mask.partial_match_len(&this.held);
+                    if safe_len > 0 {
+                        return Poll::Ready(Some(Ok(Frame::data(this.held.split_to(safe_len).freeze()))));
                     }
                 }
                 Some(Err(trailers)) => {

@@ -1,7 +1,7 @@
 //! Models of fixed and sliding windows that count calls as a vendor does, by arrival time.
 //!
 //! A call arrives at most `tolerance` after its grant. `grant` returns an error if the grant exceeds the limit, which a
-//! grant of weight 0 never does.
+//! grant of weight 0 never does. The *weight* is the amount that a grant debits from the limit.
 
 use std::collections::BTreeMap;
 
@@ -86,10 +86,15 @@ impl FirstRequestWindowModel {
         }
     }
 
-    /// Records an unsent call. It opens a window only if it is reported after that window would have closed.
-    pub(super) fn record_unsent(&mut self, window: &FixedWindow, unsent_at: ClusterTime, now: ClusterTime) {
-        let would_close_at = now + window.period;
-        if now >= self.closes_at && unsent_at >= would_close_at {
+    /// Records a grant whose call was not sent. It opens a window only if that is reported after the window would have closed.
+    pub(super) fn record_unsent(
+        &mut self,
+        window: &FixedWindow,
+        reported_at: ClusterTime,
+        granted_at: ClusterTime,
+    ) {
+        let would_close_at = granted_at + window.period;
+        if granted_at >= self.closes_at && reported_at >= would_close_at {
             *self = FirstRequestWindowModel { closes_at: would_close_at, sum: 0 };
         }
     }

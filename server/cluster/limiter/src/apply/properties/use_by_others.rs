@@ -14,6 +14,10 @@ use crate::{
 
 const AMOUNT: u64 = 40;
 const PERIOD: Nanos = Nanos::from_secs(3_600);
+const STEP_WAIT_MAX_MS: u64 = 600_000;
+
+/// The first log version that refunds use by others.
+const REFUNDING_VERSION: u32 = LogVersion::EXTERNAL_USAGE_CAN_DECREASE.0;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -28,7 +32,7 @@ enum Step {
     },
     Resume,
     SetLimitAmount(u64),
-    /// Raises the log version to 6, the first version that refunds use by others.
+    /// Raises the log version to `REFUNDING_VERSION`.
     UpgradeLogVersion,
 }
 
@@ -36,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
     let outcome = prop::sample::select(vec![CallOutcome::Ok, CallOutcome::Ok, CallOutcome::NotSent]);
     let remaining = prop_oneof![Just(0), 0..AMOUNT, Just(10 * AMOUNT)];
     prop_oneof![
-        3 => (0u64..600_000).prop_map(|ms| Step::Wait(Nanos::from_millis(ms))),
+        3 => (0..STEP_WAIT_MAX_MS).prop_map(|ms| Step::Wait(Nanos::from_millis(ms))),
         8 => (1u64..8).prop_map(Step::Acquire),
         7 => (any::<prop::sample::Index>(), outcome, remaining)
             .prop_map(|(call, outcome, remaining)| Step::Release { call, outcome, remaining }),
@@ -100,7 +104,7 @@ proptest! {
     #[test]
     fn vendor_quota_reports_never_lower_usage_below_the_amount_that_tollgate_granted(
         kind in prop::sample::select(vec![Kind::Sliding, Kind::Calendar, Kind::FirstRequest, Kind::Bucket]),
-        log_version in 5u32..=6,
+        log_version in (REFUNDING_VERSION - 1)..=REFUNDING_VERSION,
         steps in vec(step(), 1..120),
     ) {
         let mut stamp = START;
@@ -126,9 +130,10 @@ proptest! {
                             prop_assert!(would_grant(&limiter, stamp.after(wait), &command));
                             prop_assert!(!would_grant(&limiter, stamp.after(Nanos(wait.0 - 1)), &command));
                             // If only use by others blocks the request, it must soon be granted as a probe, which fetches the
-                            // quota. Skip runs that began with log version 5, whose use by others may be only partly known.
-                            if log_version == 6 && kind != Kind::Bucket && would_grant(&reference, stamp, &command) {
-                                prop_assert!(wait <= PROBE_INTERVAL + Nanos::from_secs(5), "no probe in time: {denial:?}");
+                            // quota. Skip runs that began with the older version, whose use by others may be only partly known.
+                            if log_version == REFUNDING_VERSION && kind != Kind::Bucket && would_grant(&reference, stamp, &command) {
+                                let margin = Nanos::from_secs(5);
+                                prop_assert!(wait <= PROBE_INTERVAL + margin, "no probe in time: {denial:?}");
                             }
                         }
                         other => prop_assert!(false, "unexpected result: {other:?}"),
@@ -159,7 +164,8 @@ proptest! {
 
             // Stop before a window that opens with its first request can end. Use by others can keep that window open, so the
             // reference's later windows would differ.
-            if kind == Kind::FirstRequest && stamp.cluster.since(START.cluster) + Nanos::from_secs(600) >= PERIOD {
+            let elapsed = stamp.cluster.since(START.cluster);
+            if kind == Kind::FirstRequest && elapsed + Nanos::from_millis(STEP_WAIT_MAX_MS) >= PERIOD {
                 break;
             }
             let total_use = used(&limiter, stamp);

@@ -27,6 +27,7 @@ use crate::model::ResourceName;
 const BUCKET_MEAN: usize = 32;
 
 /// One bucket of the hash table: resources with the hashes of their names, sorted by hash and then by name.
+/// `Shared` is a copy-on-write `Arc`. A state has its name in `effective`, the definition by which it grants permits.
 type Bucket = Vec<(u64, Shared<ResourceState>)>;
 
 /// A copy-on-write hash table of resources. Clones share unchanged buckets.
@@ -45,6 +46,7 @@ fn hash(name: &ResourceName) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ResourcePosition {
     bucket: usize,
+    /// The index within the bucket.
     at: usize,
 }
 
@@ -221,6 +223,10 @@ mod tests {
 
     use super::{resource::tests::unlimited, *};
 
+    // The kinds of random change. Any other number inserts a resource.
+    const REMOVE: u8 = 0;
+    const UPDATE: u8 = 1;
+
     fn name(number: u16) -> ResourceName {
         ResourceName::new(&format!("acme-{number}")).unwrap()
     }
@@ -249,11 +255,11 @@ mod tests {
                 let generation = step as u64;
                 let name = name(number);
                 match change {
-                    0 => {
+                    REMOVE => {
                         let removed = resources.remove(&name).map(|state| state.generation);
                         prop_assert_eq!(removed, model.remove(&name));
                     }
-                    1 => {
+                    UPDATE => {
                         if let Some(state) = resources.get_mut(&name) {
                             state.generation = generation;
                             model.insert(name.clone(), generation);
