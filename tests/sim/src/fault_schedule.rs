@@ -12,6 +12,9 @@ const FAULT_FREE_START_MS: u64 = 1_500;
 
 const HOUR_MS: u64 = 3_600_000;
 
+/// A follower is selected by a number below this, modulo the number of followers.
+const FOLLOWER_NUMBERS: u64 = 16;
+
 /// Draws the faults until `end_ms`. Each run uses a random subset of the kinds and a random frequency.
 pub fn draw(random: &mut Random, end_ms: u64, resource_count: usize) -> Vec<PlannedFault> {
     let kinds: Vec<u64> = (0..KINDS).filter(|_| random.chance_per_mille(350)).collect();
@@ -46,7 +49,7 @@ pub fn draw_snapshot_install_crashes(seed: u64, end_ms: u64) -> Vec<PlannedFault
 /// Draws rare faults that destroy a node or simulate an operator's mistake.
 pub fn draw_rare_faults(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
     let mut random = Random::new(seed, "mishaps");
-    let target = Target::Follower(random.below(16));
+    let target = Target::Follower(random.below(FOLLOWER_NUMBERS));
     let duration_ms = random.between(1_000, 5_000);
     let rare_faults = [
         (Fault::LoseLog { target: Target::Newest }, end_ms),
@@ -82,6 +85,7 @@ pub fn draw_stale_disks(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
 }
 
 /// Draws temporary reductions of the fleet's dispatch tolerance, for half of the seeds.
+/// The fleet is the group of workers that call one vendor account.
 pub fn draw_tolerance_reductions(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
     let mut random = Random::new(seed, "hurries");
     let count = if random.chance_per_mille(500) { random.between(2, 8) } else { 0 };
@@ -106,6 +110,7 @@ pub fn draw_restriction_lifts(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
 }
 
 /// Adapts the faults to a cluster whose nodes begin without ids: no operator changes the members, and more disks are wiped.
+/// `must_heal` says that the run checks liveness, which rules out `WipeMajority`.
 pub fn adapt_to_newcomers(planned: &mut Vec<PlannedFault>, seed: u64, end_ms: u64, must_heal: bool) {
     use Fault::{AddPhantomMember, CorruptLog, LoseLog, RemoveMember, RemoveWrongMember};
     planned.retain(|planned| {
@@ -138,7 +143,11 @@ fn at_random_time(random: &mut Random, end_ms: u64, fault: Fault) -> PlannedFaul
 
 /// Picks the leader with this probability, and otherwise a follower.
 fn draw_target(random: &mut Random, leader_permille: u64) -> Target {
-    if random.chance_per_mille(leader_permille) { Target::Leader } else { Target::Follower(random.below(16)) }
+    if random.chance_per_mille(leader_permille) {
+        Target::Leader
+    } else {
+        Target::Follower(random.below(FOLLOWER_NUMBERS))
+    }
 }
 
 /// The number of kinds of fault that `draw_fault` can return.

@@ -98,6 +98,7 @@ impl Route {
         // After a failure, search for another route. The search continues even if this call stops waiting for it.
         match outcome {
             Http2Outcome::Grpc => self.choose_http2(),
+            // The peer does not speak HTTP/2, or has rejected the call with an HTTP error. The call was not executed.
             Http2Outcome::Unsupported | Http2Outcome::Rejected => {
                 self.search(outcome).await;
                 if self.is_http1() {
@@ -110,6 +111,7 @@ impl Route {
             Http2Outcome::Unconnected => {
                 let _ = timeout(probe_wait, self.search(outcome)).await;
             }
+            // The call may have been executed, as after a broken connection or a timeout, so its result stands.
             Http2Outcome::Broken | Http2Outcome::Unavailable => {
                 let _ = timeout(PROBES_AWAITED_FOR, self.search(outcome)).await;
             }

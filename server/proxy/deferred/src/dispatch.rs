@@ -41,7 +41,9 @@ impl Deferred {
                 callback::deliver_all(&self),
                 keep_reloading_callback_secret(&self),
                 erase_expired(&self),
+                // Polls for the OAuth tokens that other proxies save.
                 grants::follow(&self.store, &proxy.context),
+                // Reads from the cluster the usage of the resources that have a backlog.
                 self.keep_polling_usage(&proxy.context.client)
             )
         };
@@ -53,6 +55,7 @@ impl Deferred {
         tokio::join!(
             self.stopping.run_until_cancelled(work),
             self.leaving.run_until_cancelled(work_during_shutdown),
+            // Updates the cached summary of the stored calls. Never returns.
             self.keep_refreshing_snapshot(&proxy)
         );
     }

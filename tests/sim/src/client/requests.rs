@@ -15,7 +15,7 @@ impl Client {
         let id = has_id.then(|| format!("c{}-{}", self.number, self.request_count));
         let id = self.draw_request_id_in_session().or(id);
 
-        // A fleet's worker always repeats its job. Other clients send random requests.
+        // A fleet is a group of workers that call one vendor account. Each repeats its job. Other clients send random requests.
         if let Some(job) = &self.job {
             let request = job.request(id.and_then(|id| RequestId::new(&id).ok()));
             let request = Acquire { call_id: self.vendor_calls.take_next_retry(), ..request };
@@ -42,11 +42,13 @@ impl Client {
     /// Adapts a request to the client's access token, if it has one.
     fn apply_token(&mut self, acquire: &mut Acquire) {
         let Some(Bearer { token, resources }) = &self.bearer else { return };
-        // All clients with a token use the same request ids, which must not collide. Four in five requests are
-        // redirected to a resource that the token covers.
-        let id = RequestId::new(&self.request_count.to_string()).ok();
-        acquire.request_id = acquire.request_id.take().and(id).map(|id| id.of_team(*token));
+        // All clients with a token use the same request ids, which the cluster must keep apart.
+        if acquire.request_id.is_some() {
+            let id = RequestId::new(&self.request_count.to_string()).ok();
+            acquire.request_id = id.map(|id| id.of_team(*token));
+        }
         acquire.team = Some(*token);
+        // Redirect most requests to a resource that the token covers.
         if self.random.chance_per_mille(800) {
             acquire.resource = ResourceName::new(resources[0].as_str())
                 .expect("a tenant's pattern is a plain resource name");
@@ -72,6 +74,7 @@ impl Client {
 
     pub(super) fn draw_release(&mut self, permit: PermitId, coverage: &mut Coverage) -> PendingCommand {
         let mut release = successful_release(permit);
+        // Even a chance of zero draws a random number, which the test for `> 0` below avoids.
         if self.job.as_ref().is_some_and(|job| job.calls_vendor) {
             release.outcome = self.vendor_calls.outcome(permit);
         } else if self.chance_per_mille(self.behaviour.releases_as_not_sent) {

@@ -46,6 +46,7 @@ impl<C> Replica<C> {
                     self.decide_acquire(acquire, call, queue_time, draft)
                 }
                 Some(QueuedCommand { command, call }) => {
+                    // Record who sent the command, for the audit log.
                     let actors = &mut leadership.attribution.by_call;
                     if let Some(actor) = call.as_ref().and_then(|call| actors.remove(&call.number)) {
                         draft.entry.attribute_next(actor);
@@ -75,6 +76,7 @@ impl<C> Replica<C> {
         }
         let others_wait = acquire.resources().any(|resource| waiters.has_waiters(resource));
         if let Some(missing_instance_index) = self.machine.limiter().missing_instance(&acquire) {
+            // `refusal` returns the denial or error that the request would get, and `None` if it would succeed.
             match self.machine.limiter().refusal(queue_time.stamp, &acquire) {
                 // A retry is never refused here, because its earlier attempt may have been granted.
                 Some(result) if !call.is_retry => {
@@ -152,6 +154,7 @@ impl<C> Replica<C> {
         queue_time: QueueTime,
         draft: &mut DraftEntry<C>,
     ) {
+        // Neither the state nor the time changes while an entry is built, so an identical request needs no second check.
         let is_known_to_have_room =
             draft.last_with_room.as_ref().is_some_and(|last| Arc::ptr_eq(last, &acquire));
         let refusal = if is_known_to_have_room {

@@ -29,6 +29,9 @@ const LOG_START: &[u8] = b"mark";
 /// The name of the file that records a recent commit index, which the log must at least reach.
 const COMMIT_MARK: &str = "committed";
 
+/// The `snapshot_index` of a log that has no snapshot.
+const NO_SNAPSHOT: u64 = 0;
+
 /// The target size of one log file. Disk space is freed in whole files.
 const FILE_BYTES: u64 = 8 << 20;
 
@@ -139,7 +142,7 @@ impl LogFiles for EngineFiles {
         let commit_mark = CommitMark::new(self.path().join(COMMIT_MARK));
         self.check_log_length(last_index, &commit_mark)?;
         let snapshot = match log_start.snapshot_index {
-            0 => Default::default(),
+            NO_SNAPSHOT => Default::default(),
             index => self.snapshots.load(index)?,
         };
         // A new log has no hard state yet. `Journal::open` distinguishes a new log from a lost log.
@@ -149,6 +152,7 @@ impl LogFiles for EngineFiles {
         Ok((EngineStore { engine, snapshots, commit_mark, last_index }, recovered))
     }
 
+    /// Whether the journal has ever been written to.
     fn has_begun(&self) -> bool {
         self.data_dir.has_begun()
     }
@@ -174,8 +178,8 @@ impl EngineStore {
     /// Translates `batch` into raft-engine operations in `log_batch`. If the batch installs a snapshot, first writes the
     /// snapshot's file.
     fn stage(&mut self, batch: &WriteBatch, log_batch: &mut LogBatch) -> Result<(), Fatal> {
-        if let Some((log_start, sealed)) = &batch.install {
-            self.snapshots.save(log_start.snapshot_index, sealed)?;
+        if let Some((log_start, snapshot)) = &batch.install {
+            self.snapshots.save(log_start.snapshot_index, snapshot)?;
             // Delete the whole old log, including entries after the snapshot's index, because a deposed leader may have written
             // those entries.
             let index = self.last_index.max(log_start.compacted_index) + 1;

@@ -1,4 +1,7 @@
 //! The proxy's entry point, which rejects malformed requests and routes the others to their upstream.
+//!
+//! An *upstream* is one configured vendor API, and `Instances` holds it together with the resources that it serves. The
+//! [`Extension`] lets a crate above this one add routes and take over calls, such as deferred calls.
 
 mod addresses;
 mod extension;
@@ -217,6 +220,7 @@ impl Proxy {
         let extension = self.extension.clone();
         // Box this step, so that its memory is freed before the call starts to wait for a permit.
         let admitting = Box::pin(async move {
+            // Only a stored call waits in the background. Here, the caller waits.
             let background = None;
             let mut admitted = admit(instances, is_dedicated, request, arrived, background).await?;
             let handler = extension.intercept(&mut admitted)?;
@@ -240,6 +244,7 @@ impl Proxy {
                     (Err(upstream.retry_schedule.stagger_retry_after(refusal)), Summary::default())
                 }
             };
+            // Record the answer in the health check, the metrics and the access log, and turn an error into a response.
             conclude(&upstream, ended, log_line, arrived)
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tollgate_client::v1::{ChangeImportRequest, ImportAction, RetryDeadLettersRequest};
 use tollgate_proxy::{Reason, Refusal, tenants::has_refresh_tokens};
 use tollgate_proxy_api::calls::Changed;
-use tollgate_store::{CallId, Filter, Line, LineLabels, Page, Selector, State, has_resource};
+use tollgate_store::{CallId, Filter, Line, LineLabels, Millis, Page, Selector, State, has_resource};
 use tracing::{info, warn};
 
 use super::{
@@ -22,6 +22,9 @@ use crate::{Deferred, store_error};
 
 /// The maximum number of calls that one transaction changes.
 const CALLS_PER_TRANSACTION: usize = 500;
+
+/// The `since` of a filter that selects calls regardless of when they were accepted.
+const ANY_TIME: Millis = 0;
 
 /// The states of unfinished calls.
 pub(super) const OPEN: [State; 3] = [State::Waiting, State::Blocked, State::Sending];
@@ -152,6 +155,7 @@ pub(super) async fn run(
     let mut changed = Changed::default();
     match command {
         Some(Command::ForEachCall(operation)) => {
+            // Require a filter or `all=true`, so that a forgotten filter cannot change all calls.
             query.check_is_deliberate()?;
             let default_states = if operation == Operation::Cancel { &OPEN[..] } else { &[State::Failed] };
             let filter = query.filter(viewer, Right::Change, default_states);
@@ -221,6 +225,7 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
         let action = request.action();
         let ChangeImportRequest { resource, consumer, team, .. } = request;
         let name = consumer.clone();
+        // `covered` would restrict the selection to the resources of an access token.
         let lines =
             Selector { resource: Some(resource), consumer: Some(consumer), team: Some(team), covered: None };
         let changed = match action {
@@ -234,7 +239,7 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
                 let filter = Filter {
                     lines: Arc::new(move |line| lines.selects(line)),
                     states: OPEN.to_vec(),
-                    since: 0,
+                    since: ANY_TIME,
                 };
                 let anonymous = Arc::new(Viewer::default());
                 Operation::Cancel
@@ -269,7 +274,7 @@ async fn retry_dead_letters(deferred: &Deferred, resource: String, id: &str) -> 
     let viewer = Arc::new(Viewer::default());
     let is_selected = move |line: &LineLabels| has_resource(&resource, &line.resource);
     if id.is_empty() {
-        let filter = Filter { lines: Arc::new(is_selected), states: vec![State::Failed], since: 0 };
+        let filter = Filter { lines: Arc::new(is_selected), states: vec![State::Failed], since: ANY_TIME };
         return Operation::Retry.apply_to_all(deferred, &viewer, filter).await;
     }
 

@@ -1,6 +1,9 @@
 //! Checks that the limiter does not understate the remaining quota of a sliding window.
 //!
 //! For example, if a window allows 10 calls and only 3 can still count in it, a grant must show at least 7 as available.
+//!
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit named `WINDOW`.
+//! A report is *prompt* if it arrives within an eighth of the period after its grant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +38,8 @@ pub(super) fn check_unused_quota_is_available(
     let settlements = settlements(history);
     let late_calls = LateCalls::from_history(history);
     let first_spike = first_latency_spike(history);
-    let account = history.account.as_ref().map(|(resource, _)| resource);
+    // The resource whose workers call a simulated vendor, whether or not its account is shared.
+    let vendor_resource = history.account.as_ref().map(|(resource, _)| resource);
     let exact_quotas =
         shared_resource.map(|resource| exact_vendor_quotas(history, resource)).unwrap_or_default();
     let mut definitions = Definitions::default();
@@ -44,8 +48,8 @@ pub(super) fn check_unused_quota_is_available(
     for step in steps(history) {
         redefined.extend(apply_redefinition(&mut definitions, &step));
         let Some((target, grant)) = step.new_grant() else { continue };
-        let follows_latency_spike =
-            account == Some(target.resource) && first_spike.is_some_and(|permit| permit < grant.permit);
+        let follows_latency_spike = vendor_resource == Some(target.resource)
+            && first_spike.is_some_and(|permit| permit < grant.permit);
         if follows_latency_spike {
             continue;
         }
@@ -63,6 +67,7 @@ pub(super) fn check_unused_quota_is_available(
             let now = step.now.cluster;
             let time_in_window = max_time_in_window(window, resource.dispatch_tolerance);
             let debits = counters.entry((target.resource, &limit.name, scope_value)).or_default();
+            // A call may report a higher cost than it acquired, and a late call may count from a time after its grant.
             let weight = settlements.greatest_weight(grant.permit, limit, target.weight(limit));
             debits.push(Debit { at: late_calls.counts_from(grant.permit, now, time_in_window), weight });
             let mut used = expire_and_sum(debits, now, time_in_window);

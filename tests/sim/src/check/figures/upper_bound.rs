@@ -2,6 +2,9 @@
 //!
 //! For example, if the vendor reports that 2 calls remain, the next grant should show at most 1 as available, plus the calls
 //! that have left the window since. The limiter may ignore one such report, but not two in a row.
+//!
+//! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit named `WINDOW`.
+//! A report is *prompt* if it arrives within an eighth of the period after its grant.
 
 use std::collections::BTreeMap;
 
@@ -129,6 +132,7 @@ impl QuotaReport<'_> {
         let mut freed = 0;
         for (permit, debit) in granted {
             let may_have_expired = debit.at + window.period <= now;
+            // A late call may count from a time after its grant, and so stay in the window for longer.
             let may_be_in_report =
                 late_calls.counts_from(*permit, debit.at, time_in_window) + time_in_window > self.granted_at;
             if may_have_expired && may_be_in_report {

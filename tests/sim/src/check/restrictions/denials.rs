@@ -183,11 +183,14 @@ fn refused_first_attempts<'a>(log: &'a CallLog<'a>) -> Vec<&'a Response<'a>> {
         log.responses.iter().filter(|response| response.step.log_version >= LogVersion::CONTROLLER_RESTRICTS)
     {
         let is_refusal = response.outcome == CallOutcome::Throttled;
-        if is_refusal && !refused_permits.insert(response.call.permit) {
-            continue;
-        }
-        if is_refusal && !is_retry(response, &earlier_responses) {
-            first_attempts.push(response);
+        if is_refusal {
+            let is_first_report = refused_permits.insert(response.call.permit);
+            if !is_first_report {
+                continue;
+            }
+            if !is_retry(response, &earlier_responses) {
+                first_attempts.push(response);
+            }
         }
         earlier_responses.push(response);
     }
@@ -199,6 +202,7 @@ fn is_retry(response: &Response, earlier_responses: &[&Response]) -> bool {
     let mut recent = earlier_responses.iter().rev().take(REMEMBERED_CALLS);
     let previous_attempt =
         recent.find(|earlier| earlier.call_id.is_some() && earlier.call_id == response.call_id);
+    // `newest_permit` is the last permit that was granted before that response reached the log.
     previous_attempt.is_some_and(|earlier| {
         earlier.outcome == CallOutcome::Throttled && earlier.newest_permit < response.call.permit
     })

@@ -16,7 +16,7 @@ use crate::{
 pub(crate) struct FailureScope {
     /// The largest group of calls that may be affected.
     pub group: CallScope,
-    /// The vendor or the limits say that the failure concerns the whole group. Otherwise it may concern only the call's endpoint.
+    /// Whether the failure is taken to concern the whole group. Otherwise it may concern only the call's endpoint.
     pub is_stated: bool,
 }
 
@@ -86,6 +86,7 @@ pub(crate) fn is_of_one_model(call: &ReportedCall, answer: &VendorAnswer) -> boo
 /// Guesses the labels by which the vendor counts calls: returns the labels that all enforced limits of the call depend on. If
 /// no limit applies to the call, uses all enforced limits of the resource.
 fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel> {
+    // A shadow limit is counted, but not enforced.
     let enforced = || state.effective.limits.iter().filter(|limit| !limit.shadow);
     if enforced().any(|limit| may_apply(limit, call)) {
         shared_labels(enforced().filter(|limit| may_apply(limit, call)))
@@ -128,6 +129,7 @@ pub(crate) fn applies_to_call(limit: &Limit, caller: &CallLabels, are_labels_kno
 
 /// The normal rates of a group of calls that the vendor refused, from which its reduced rate is computed. They come from the
 /// limits that are specific to an operation, consumer or subject. If no such limit applies, they come from the general limits.
+/// Among several limits, the one that allows the most calls per second counts.
 pub(crate) fn normal_rates<'a>(resource: &'a Resource, call: &ReportedCall, calls: &CallScope) -> Rates<'a> {
     let CallScope { key, operation, consumer, subject } = calls;
     // If the call has no operation, `calls.operation` holds its endpoint, which must not be matched against the limits' patterns.

@@ -28,7 +28,7 @@ pub(crate) enum BlockResult {
     NeedsKeyPause,
     /// The refusal applies to only some calls, and their limits were blocked.
     Blocked,
-    /// The refusal applies to only some calls, but the limit cannot store another blocked key, consumer or subject.
+    /// The refusal applies to only some calls, but none of their limits can store another blocked key, consumer or subject.
     NoRoom,
 }
 
@@ -70,7 +70,8 @@ pub(crate) fn block_exhausted(
     // Try to block every limit, even if one of them cannot be stored.
     let mut result = BlockResult::NoRoom;
     for limit in &applicable {
-        if try_block(state, limit, until, PaceCause::Pause, call.log_version, now) {
+        let is_stored = try_block(state, limit, until, PaceCause::Pause, call.log_version, now);
+        if is_stored {
             result = BlockResult::Blocked;
         }
     }
@@ -106,6 +107,7 @@ pub(crate) fn block_until_room(
             blocked.needs_no_wider_pause = false;
             continue;
         };
+        // If the counter tracks use outside Tollgate, that use already stops grants, so the block may end sooner.
         let longest = use_by_others::longest_block(state, call, answer, limit.index, &limit.scope_value);
         let until = now.cluster + room_in.min(longest);
         let is_stored = try_block(state, &limit, until, PaceCause::Refusals, call.log_version, now);

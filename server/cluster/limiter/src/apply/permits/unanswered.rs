@@ -57,6 +57,7 @@ impl Limiter {
         permit.is_unanswered = true;
         permit.silent_since = None;
         permit.call_id = release.call_id.or(permit.call_id);
+        // `leased` lists the permits that hold slots, so it includes this ended permit.
         state.leased.insert(id, ());
         state.remember_try(id, permit.call_id);
         self.permits.insert_ended(id, permit);
@@ -144,7 +145,8 @@ pub(crate) fn apply_first_estimate(state: &mut ResourceState, permits: &mut Perm
     }
 }
 
-/// Applies the new estimate to a permit that was released without a response.
+/// Applies the new estimate to a permit that was released without a response. `revised_hold` estimates the
+/// whole duration of a call from the age at which it became unanswered.
 fn revise_unanswered(state: &mut ResourceState, permits: &mut Permits, id: PermitId, now: ClusterTime) {
     let Some(permit) = permits.get(id) else { return };
     let age_at_release = permit.ends_at.since(permit.granted_at);
@@ -185,6 +187,7 @@ fn revise_silent(
         else {
             continue;
         };
+        // The quarantine is the extra time for which a slot stays taken if its permit is never released.
         let free_at = call_end.max(silent_since + settings.quarantine);
         state.change_slots(hold, |slots, index| {
             // Only ever free the slot sooner.

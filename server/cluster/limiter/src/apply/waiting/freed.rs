@@ -15,12 +15,12 @@ use crate::{
     state::{LimitId, ResourceState},
 };
 
-/// The wait lines (parts of the queue, one per blocking cause) that a release or a feedback report may unblock.
+/// The wait lines that a release or a feedback report may unblock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Freed {
     /// The resource whose queue has these wait lines.
     pub resource: ResourceName,
-    /// The wait lines (parts of the queue) in which a request may now be granted. An entry with `budget: None` also covers the
+    /// The wait lines in which a request may now be granted. An entry with `budget: None` also covers the
     /// lines in which individual budgets wait for the same limit or pause.
     pub lines: Vec<Line>,
 }
@@ -34,7 +34,7 @@ struct PossibleEffects {
 }
 
 impl Limiter {
-    /// The wait lines (parts of the queue) that the command may unblock. Call this before the command is applied.
+    /// The wait lines that the command may unblock. Call this before the command is applied.
     ///
     /// For a resource with keys, the result always includes the lines of requests that accept any key. Such a request waits for
     /// the key that was expected to have room first, but the command may free a different key for it.
@@ -77,6 +77,7 @@ impl Limiter {
         let caller = CallLabels::from_permit(permit);
 
         let mut lines = Vec::new();
+        // A hold is a slot of a concurrency limit. A debit is an amount taken from a rate limit.
         for hold in &permit.holds {
             lines.extend(limit_line(state, hold.limit, &hold.scope_value));
         }
@@ -171,6 +172,7 @@ fn any_key_lines(state: &ResourceState) -> Vec<Line> {
             });
         }
     }
+    // Requests in this line wait for a pause to end, or for a key to become active.
     lines.push(Line::Gate { key: Label::default(), budget: None });
     lines.push(Line::Throttled { calls: CallScope::default() });
     lines

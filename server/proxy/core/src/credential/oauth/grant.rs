@@ -2,6 +2,8 @@
 //!
 //! A grant is one OAuth authorization. Its tokens are saved in the "vault", which is a directory or a shared store. A store that
 //! may be a copy suspends refreshes, because reusing an old refresh token can make the vendor revoke the grant.
+//!
+//! A `Trigger` says whether a request needs the token, or the proxy refreshes it in the background.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -142,6 +144,7 @@ impl Grant {
 
     /// Records that the vendor has rejected an access token. Returns whether a new token has replaced it or will be requested.
     /// `is_doubtful` means that the response, such as a 403, may be about the call rather than the token.
+    /// `api_endpoint` is the endpoint of the rejected call, not the token endpoint.
     pub fn reject(&self, secret: &Arc<str>, api_endpoint: &str, is_doubtful: bool) -> bool {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -208,6 +211,7 @@ impl Grant {
     async fn refresh(self: Arc<Grant>, trigger: Trigger) {
         let result = match self.endpoint.first_refresh_token() {
             Some(first_refresh_token) => self.rotate_or_fall_back(&first_refresh_token, trigger).await,
+            // Without a refresh token, there is nothing to rotate in the vault.
             None => self.endpoint.request(None).await.access.map(RefreshOutcome::Token),
         };
         let mut state = self.state.lock();

@@ -3,6 +3,8 @@
 //! The permits are acquired one after another, so the earlier permits may expire before the batch is sent. That is accepted: a
 //! batch whose groups wait for different limits might never have all permits fresh at once. Each release reports when the batch
 //! reached the vendor, so window limits count the earlier permits from that time.
+//!
+//! A `Ticket` is a permit with the details that are needed to release it.
 
 use tollgate_client::{Outcome, Scope};
 
@@ -37,7 +39,7 @@ pub(super) async fn wait(
     acquired
 }
 
-/// Adds the tickets of all groups but the last to `earlier`, and returns the turn of the last.
+/// Adds the tickets of all groups but the last to `earlier`, and returns the result for the last group.
 async fn acquire_all(
     call: &mut Call,
     earlier: &mut Vec<Ticket>,
@@ -52,11 +54,12 @@ async fn acquire_all(
     let shares_slots =
         batch.as_ref().is_some_and(|batch| shares_slots(&batch.groups, &call.params.definition));
     for group in others {
+        // The only other result is a cached response, which needs the cache key.
         if let Acquired::Granted(mut ticket) = acquire(call, group, None).await? {
             // Free this group's concurrency slots if a later group may need them, or the batch could deadlock with itself. The
             // batch is one HTTP call, so the last permit's slots are enough.
             if shares_slots {
-                ticket.release_own_in_background(Outcome::Unknown, |release| release);
+                ticket.release_own_in_background(Outcome::Unknown, std::convert::identity);
             }
             // Request the same vendor key for the remaining groups, because the batch is sent with one credential.
             call.params.labels.key.clone_from(&ticket.key);

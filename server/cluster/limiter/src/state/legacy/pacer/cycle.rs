@@ -3,7 +3,10 @@
 //!
 //! `record_refusal` decides whether a refusal (such as a 429) starts another pause. `plan` then computes the level and the rise
 //! that follow it. Both take `recent`, the rate that the vendor accepted just before. The *stated* rate is that of the resource's
-//! limits.
+//! limits (`rates.by_limits`). A *lockout* is a pause longer than `LOCKOUT_MIN`.
+//!
+//! The level follows from an `Estimate` of the vendor's rate. Its `cause` says which refusals last corrected it: those of most
+//! calls (`Dense`), of occasional calls (`Thin`), or of a call during a rise (`Rise`). Its `cycle` counts the calls since then.
 
 use minicbor::{Decode, Encode};
 
@@ -186,6 +189,7 @@ impl Pacer {
         }
         self.is_trial &= matches!(finding, Finding::Nothing);
         match (finding, burst.filter(|burst| fills_window(*burst, rates, now))) {
+            // There is too little evidence to correct the estimate.
             (Finding::Nothing, _) => None,
             // A low rate does not prevent random refusals, so rise at once.
             (Finding::Noise, _) => {
@@ -229,6 +233,7 @@ impl Pacer {
         if self.is_first_estimate && *cause == Cause::Dense && now.since(cycle.since) <= rates.window {
             let trial = share(rates.by_limits.unwrap_or_default(), TRIAL_PERCENT);
             let one_call = per_second(cost, rates.window);
+            // A vendor that has accepted exactly one call may require a gap between calls.
             *is_spaced = has_accepted && recent == one_call;
             self.is_trial = recent <= one_call && recent < trial && (self.is_trial || self.pause <= PAUSE);
             *rate = if self.is_trial { trial } else { recent };
@@ -326,6 +331,7 @@ impl Pacer {
             .max(self.window)
             .max(time_for(RISE_CALLS * cost, level));
         // A token bucket accepts a rise for a while, so a rise that is steep before its usual end would hide the bucket's rate again.
+        // A false peak is a rate that the vendor accepted during a rise, although it then refused a level just below it.
         let known = self.estimate.false_peak().unwrap_or_default();
         let steep_from = level.saturating_add(level.div_ceil(2)).max(known.saturating_add(known / 4));
         let doubles_in = doubles_in.min(rates.rules.pace_recovery);
