@@ -21,6 +21,9 @@ pub const FIRST_PHANTOM_ID: NodeId = 1_000_000;
 /// As the target of a transfer, this id lets the leader choose its successor.
 const BEST_FOLLOWER: NodeId = 0;
 
+/// Deletes a resource whatever its generation, which is the version number of its definition.
+const ANY_GENERATION: u64 = 0;
+
 /// A task for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperatorTask {
@@ -54,6 +57,7 @@ pub struct Operator {
     has_call_in_flight: bool,
     /// The last known generation of each resource, which an update must name.
     generations: BTreeMap<ResourceName, u64>,
+    /// The resources that were deleted and not defined again. Only the coverage report needs them.
     deleted: BTreeSet<ResourceName>,
 }
 
@@ -81,10 +85,12 @@ impl Operator {
                 })
                 .into(),
             },
-            OperatorTask::Delete(name) => {
-                Command::DeleteResource(DeleteResource { name: name.clone(), generation: 0, force: true })
-                    .into()
-            }
+            OperatorTask::Delete(name) => Command::DeleteResource(DeleteResource {
+                name: name.clone(),
+                generation: ANY_GENERATION,
+                force: true,
+            })
+            .into(),
             OperatorTask::Command(command) => command.clone().into(),
             OperatorTask::Transfer => Call::TransferLeadership(BEST_FOLLOWER),
             OperatorTask::AddMember(member) => Call::AddMember(member.clone()),
@@ -158,7 +164,8 @@ impl Operator {
         match answer {
             Ok(CommandOutcome::Stored(stored)) => {
                 let was_deleted = self.deleted.remove(&name);
-                if self.generations.insert(name, stored.generation).is_some() {
+                let previous_generation = self.generations.insert(name, stored.generation);
+                if previous_generation.is_some() {
                     coverage.hit("resource redefined");
                 } else if was_deleted {
                     coverage.hit("resource recreated");

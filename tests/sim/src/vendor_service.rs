@@ -1,5 +1,7 @@
 //! A simulated vendor API: a [`VendorLimit`] behind a network with latency, spurious refusals and lost
 //! connections.
+//!
+//! Its callers are the *fleet*: workers that share one vendor account. The vendor limits either their rate or their concurrency.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,7 @@ use super::{
     workload::resource_name,
 };
 
-/// How long callers of [`REFUSED_ACTION`] are asked to wait.
+/// How long callers of [`REFUSED_ACTION`] are asked to wait. The vendor always refuses that operation or endpoint.
 const ACTION_WAIT: Nanos = Nanos::from_secs(3);
 
 /// The probability that a call to a vendor with a concurrency limit loses its connection, in thousandths.
@@ -133,9 +135,13 @@ impl VendorService {
         }
     }
 
-    /// Makes each served call take this long.
+    /// Marks the vendor as limiting concurrency, and makes each served call take this long.
     pub fn with_call_duration(self, duration: Nanos) -> VendorService {
         VendorService { call_duration: Some(duration), ..self }
+    }
+
+    fn limits_concurrency(&self) -> bool {
+        self.call_duration.is_some()
     }
 
     /// Draws whether the connection of a served call breaks, and returns how soon. May also make the call's retries break.
@@ -219,11 +225,15 @@ impl Simulation {
     pub(super) fn arrive_at_vendor(&mut self, client: usize, request: &VendorRequest, is_late: bool) {
         let Some(vendor) = &mut self.vendor else { return };
         let (response, coverage_event) = vendor.respond(request, self.now);
-        let exceeds_limit = match vendor.call_duration {
-            // This vendor limits concurrency. A delayed call holds its slot until the response, so any excess is a violation.
-            Some(_) => coverage_event == OVER_LIMIT_EVENT,
-            // This vendor limits a rate. Only the on-time calls have to fit.
-            None => !is_late && !vendor.on_time_limit.call(self.now).is_served,
+        let exceeds_limit = if vendor.limits_concurrency() {
+            // A delayed call holds its slot until the response, so any excess is a violation.
+            coverage_event == OVER_LIMIT_EVENT
+        } else if is_late {
+            // Only the on-time calls have to fit a rate limit.
+            false
+        } else {
+            let on_time_response = vendor.on_time_limit.call(self.now);
+            !on_time_response.is_served
         };
         let received_at = self.now + vendor.draw_latency();
         let connection_lost_after =

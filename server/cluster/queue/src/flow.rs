@@ -12,7 +12,7 @@ use tollgate_limiter::{Acquire, BlockingKey, Label, Line, Nanos, Priority, Resou
 
 use super::arrival::Arrival;
 
-/// Identifies a flow, which is a group of waiting requests with the same consumer, priority and limits.
+/// Identifies a [`Flow`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FlowId(pub u64);
 
@@ -30,18 +30,18 @@ pub(crate) struct FlowKey {
 pub(crate) struct Flow {
     pub key: Arc<FlowKey>,
     pub members: BTreeSet<Arrival>,
-    /// The wait line that holds the flow's first request, which names the limit or other obstacle that blocks it. `None` for a
+    /// The line that holds the head, which names the limit or other obstacle that blocks it. `None` for a
     /// new flow that has not been checked against the limits yet.
     pub line: Option<Line>,
-    /// When the first request of this group entered its current wait line, by the leader's clock.
+    /// When the head entered its current line, by the leader's clock.
     pub in_line_since: Nanos,
-    /// Whether the group's first request has already missed its turn once: it reached the front of the queue for one limit, but a
-    /// second limit had no room for it.
+    /// Whether the head has already missed its turn once: it reached the front of one limit's line, but a
+    /// second limit had no room for it. The places that it then reserves in lines also hold back requests of equal priority.
     pub lost_turn: bool,
     pub strings: SharedStrings,
 }
 
-/// The strings that a group of similar waiting requests (a flow) has in common. Each request arrives with its own copies of
+/// The strings that the requests of a flow have in common. Each request arrives with its own copies of
 /// mostly the same strings, so the requests share these instead to save memory.
 #[derive(Debug)]
 pub(crate) struct SharedStrings {
@@ -53,7 +53,7 @@ pub(crate) struct SharedStrings {
 }
 
 impl Flow {
-    /// The oldest request of this group, which is served first.
+    /// The oldest request of this flow, which is served first.
     pub fn head(&self) -> Option<Arrival> {
         self.members.first().copied()
     }

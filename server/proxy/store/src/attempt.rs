@@ -8,6 +8,7 @@
 //! (its queue). Each of these changes is a [`Step`], which the writer checks and commits.
 //!
 //! A *chain* is a sequence of writes that must be sent in order. In the SQL, state 0 is `waiting` and state 2 is `blocked`.
+//! The columns `seq` and `nonce` together are the call's id.
 
 use std::{iter, time::Duration};
 
@@ -86,8 +87,8 @@ impl Store {
                 head, token, body, (SELECT tollgate_lines.token FROM tollgate_lines WHERE id = line AND seq <= token_until)
             FROM tollgate_calls LEFT JOIN tollgate_requests USING (seq) WHERE seq = $1 AND nonce = $2 AND state = 0"
         );
-        let runs = ids.iter().map(CallId::as_values).collect();
-        let rows = self.reader.look_up(select, runs).await?;
+        let parameters_per_call = ids.iter().map(CallId::as_values).collect();
+        let rows = self.reader.look_up(select, parameters_per_call).await?;
         Ok(ids.into_iter().zip(rows).map(|(id, row)| Some(self.read_loaded(id, row?))).collect())
     }
 
@@ -104,7 +105,7 @@ impl Store {
             tries: call.tries as u32,
             is_repeatable: call.is_repeatable,
             batch: non_zero(call.batch),
-            // A waiting call keeps its sender only if the vendor may have performed an attempt.
+            // `sender` is the id of the sending proxy. For a waiting call, it is 0 unless the vendor may have performed an attempt.
             may_have_been_performed: call.sender != 0,
             loaded: call,
             has_successor,
@@ -152,6 +153,7 @@ impl Attempt {
 
     /// Whether [`batch`](Attempt::batch) has changed since the call was loaded.
     pub fn has_new_batch(&self) -> bool {
+        // The row stores `None` as 0.
         self.batch.unwrap_or(0) != self.loaded.batch
     }
 
@@ -202,8 +204,9 @@ impl Attempt {
         Ok(())
     }
 
-    /// Lets the next call of this call's chain go first. If the vendor performs that call, this call fails with this result. Returns
-    /// false, and changes nothing, if no call is next, or if the next call is not safe to repeat and `needs_repeatable`.
+    /// Lets the next call of the chain go first. If the vendor performs that call, this call fails with `outcome` and `body`.
+    ///
+    /// Returns false, and changes nothing, if no call is next, or if `needs_repeatable` is set and that call is not safe to repeat.
     pub async fn step_aside(&self, outcome: &Outcome, body: &[u8], needs_repeatable: bool) -> Result<bool> {
         let ending = FinalState::new(&self.store.shared, self.id, State::Failed, outcome, body);
         self.commit_step(Action::StepAside { ending, needs_repeatable }).await
@@ -219,6 +222,7 @@ impl Attempt {
     /// Commits one step, and returns whether it has changed the call.
     async fn commit_step(&self, action: Action) -> Result<bool> {
         let mut results = self.store.writer.steps(vec![self.to_step(action)]).await?;
+        // The writer returns a result for each step, so `Error::Full` is only a fallback.
         results.pop().ok_or(Error::Full)?.was_applied()
     }
 

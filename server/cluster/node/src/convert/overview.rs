@@ -1,8 +1,10 @@
-//! Parses the status reports that proxies send to the cluster.
+//! Parses the status reports that proxies send to the cluster, and their claims of OAuth refresh tokens.
 //!
 //! A report has one entry for each upstream, which is a vendor API that the proxy forwards calls to. An entry can list dead
 //! letters (stored calls that the proxy gave up on), bulk imports, and failing tenants (customer accounts without an OAuth access
 //! token). The leader keeps the reports in memory, so their lists and texts have size limits.
+//!
+//! [`Fields`] collects the invalid fields of a request. [`visible`] normalises names, so that names that look equal are equal.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -76,26 +78,6 @@ fn check_totals(fields: &mut Fields, upstreams: &[v1::ProxyUpstream]) {
             format_args!("must have at most {FAILING_TENANTS_MAX} failing tenants together"),
         );
     }
-}
-
-/// Parses and validates a `ClaimRefresh` request, with which a proxy reserves an OAuth refresh token so that no other proxy uses
-/// it at the same time. `grant` identifies the OAuth grant, and `lasts` is the duration of the claim.
-pub fn refresh_claim(request: v1::ClaimRefreshRequest) -> Result<RefreshClaim, Invalid> {
-    let v1::ClaimRefreshRequest { resource, grant, version, address, lasts } = request;
-    let mut fields = Fields::default();
-    let resource = fields.name("resource", ResourceName::or_template(&visible(&resource)));
-    check_address(&mut fields, &address);
-    let lasts =
-        fields.span_within("lasts", lasts, Nanos::ZERO..=RefreshClaim::LASTS_MAX).unwrap_or(Nanos::ZERO);
-    fields.finish(resource.map(|resource| RefreshClaim {
-        resource,
-        grant,
-        version,
-        proxy: address,
-        lasts,
-        // The leader fills in `team` from the caller's access token.
-        team: None,
-    }))
 }
 
 /// Rejects control characters, because the command line prints the address to terminals.
@@ -198,4 +180,24 @@ fn failing_tenant(fields: &mut Fields, wire: &v1::FailingTenant) -> Option<(Reso
     let detail = plain_text(fields, "detail", &wire.detail, DETAIL_BYTES_MAX);
     let resource = fields.name("resource", ResourceName::new(&visible(&wire.resource)))?;
     Some((resource, detail))
+}
+
+/// Parses and validates a `ClaimRefresh` request, with which a proxy reserves an OAuth refresh token so that no other proxy uses
+/// it at the same time. `grant` identifies the OAuth grant, and `lasts` is the duration of the claim.
+pub fn refresh_claim(request: v1::ClaimRefreshRequest) -> Result<RefreshClaim, Invalid> {
+    let v1::ClaimRefreshRequest { resource, grant, version, address, lasts } = request;
+    let mut fields = Fields::default();
+    let resource = fields.name("resource", ResourceName::or_template(&visible(&resource)));
+    check_address(&mut fields, &address);
+    let lasts =
+        fields.span_within("lasts", lasts, Nanos::ZERO..=RefreshClaim::LASTS_MAX).unwrap_or(Nanos::ZERO);
+    fields.finish(resource.map(|resource| RefreshClaim {
+        resource,
+        grant,
+        version,
+        proxy: address,
+        lasts,
+        // The leader fills in `team` from the caller's access token.
+        team: None,
+    }))
 }

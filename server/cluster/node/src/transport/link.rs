@@ -225,7 +225,7 @@ struct Streams {
     replies: Streaming<ForwardReply>,
 }
 
-/// Marks the link as connected. When this is dropped, however the task of the link ends, the open calls fail: no caller is
+/// When dropped, marks the link as disconnected and fails its open calls. So however the link's task ends, no caller is
 /// left waiting for a reply that cannot come.
 struct ConnectionGuard<'a> {
     link: &'a Link,

@@ -71,11 +71,13 @@ pub(super) struct Proposal<C> {
     pub calls: Vec<Option<OpenCall<C>>>,
     /// The positions of the log entry's commands, by the resource that they affect.
     pub by_resource: CommandsByResource,
-    /// The callers that wait for the entry to register a member's data directory, one item per registration.
+    /// An entry can also register members' data directories and log versions. This holds the caller of each registration, or
+    /// `None` if no caller waits for a reply.
     pub registration_callers: Vec<Option<C>>,
 }
 
 /// An index of one log entry. It maps each resource to the positions of the commands that debit its limits or free its slots.
+/// The leader uses it to find a resource's commands that the applied state does not include yet.
 #[derive(Default)]
 pub(super) struct CommandsByResource(BTreeMap<ResourceName, Vec<u32>>);
 

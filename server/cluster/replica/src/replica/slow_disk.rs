@@ -51,9 +51,9 @@ impl DiskLag {
     /// Checks whether the log entry that is being timed has become durable or committed, and starts timing a new entry if none is
     /// being timed. Call this whenever the leader's log may have changed.
     pub fn observe_log(&mut self, log: &RaftLog<Log>, now: Nanos) {
-        if let Some(done) = self.timed_write.take_if(|timed_write| timed_write.index <= log.persisted)
-            && done.lateness(now).is_none()
-        {
+        let durable_write = self.timed_write.take_if(|timed_write| timed_write.index <= log.persisted);
+        let finished_on_time = durable_write.is_some_and(|write| write.lateness(now).is_none());
+        if finished_on_time {
             self.late_ticks = 0;
         }
         let last_index = log.last_index();

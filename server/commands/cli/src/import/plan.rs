@@ -38,6 +38,7 @@ pub struct Entry {
     /// The row's number in the file.
     pub number: u64,
     pub kind: CallKind,
+    /// What this run does with the row. `Send` becomes `SentNow` once the row is submitted to the proxy.
     pub action: Action,
     /// Set if the user must confirm that the row is sent.
     pub doubt: Option<Doubt>,
@@ -126,7 +127,8 @@ impl Entry {
         }
     }
 
-    fn cancels_other_content(&self) -> bool {
+    /// Whether sending the row would cancel a waiting call that has other content, but the same `--key` or the same record.
+    fn cancels_old_version(&self) -> bool {
         self.risk() == Some(Risk::OldVersionWaits)
     }
 }
@@ -162,8 +164,8 @@ impl Plan {
                 continue;
             }
             // Cancel a waiting call with other content only if the user was asked about it.
-            let was_user_asked = entry.cancels_other_content();
-            if fresh_entry.cancels_other_content() && !was_user_asked {
+            let was_user_asked = entry.cancels_old_version();
+            if fresh_entry.cancels_old_version() && !was_user_asked {
                 fresh_entry.call_to_cancel = None;
                 fresh_entry.doubt = None;
             }

@@ -1,7 +1,7 @@
 //! `tollgate resource pause`, `resume` and `key`.
 //!
 //! A key is one of the resource's vendor credentials. A template such as `hubspot/*` defines limits for all matching names,
-//! which are its instances. Only a template has `Resource::instances`.
+//! which are its instances. Only a template has `Resource::instances`. An override is a matching name with its own definition.
 
 use std::time::Duration;
 
@@ -75,6 +75,7 @@ pub async fn pause(client: &Client, output: Output, args: Pausing) -> Result<(),
     let duration = lasts.map(|lasts| prost_types::Duration::try_from(lasts).unwrap_or(longest));
     let request = PauseResourceRequest { name, key, duration, reason };
     let resource = client.resources().pause(request).await?;
+    // The proxy may count an LLM model's calls under its family, the models that share a limit.
     template::warn_if_counted_as_family(&resource);
     show(output, &resource)
 }

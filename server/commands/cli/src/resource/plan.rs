@@ -52,6 +52,7 @@ impl ResourcePlan {
             Ok(current) if current.template.is_empty() => current,
             // The name only matches a template such as `hubspot/*`, so its own definition has yet to be created.
             Ok(instance) => {
+                // The proxy may count an LLM model's calls under its family, the models that share a limit.
                 template::warn_if_counted_as_family(&instance);
                 return Ok(ResourcePlan::Create(wanted));
             }
@@ -103,6 +104,7 @@ impl ResourcePlan {
         violations.iter().map(|violation| format!("{} {violation}", to.name)).collect()
     }
 
+    /// Notes for the user about the resource's limits. Unlike refusals, they do not prevent the change.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut remarks = remarks(self.resource());
         // Warn if a renamed limit would lose its usage. Skip templates, whose instances keep their usage whatever the limit's

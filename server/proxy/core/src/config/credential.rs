@@ -2,6 +2,8 @@
 //!
 //! An upstream may serve many customers, its "tenants". Each then has its own secrets: in files with `{tenant}` in their path, or
 //! submitted through the proxy's API, which is called "connecting" the tenant.
+//!
+//! A credential is either a fixed secret or an OAuth "grant": an authorization with which the proxy gets access tokens.
 
 use std::{ops::RangeInclusive, str::FromStr, time::Duration};
 

@@ -1,7 +1,12 @@
+//! Tests the rate checker on handwritten logs, which either keep to a limit or break it.
+
 use tollgate_limiter::*;
 
 use super::check;
 use crate::check::history_builder::*;
+
+/// The checker's name for the guarantee that no rate limit is exceeded in any interval.
+const RATE_GUARANTEE: &str = "S1";
 
 /// A token bucket that gains one token per second.
 fn bucket_of(capacity: u64) -> LimitKind {
@@ -54,8 +59,8 @@ fn granting_more_tokens_than_a_bucket_contains_is_a_violation() {
         &[cost_at_ms(5, 0), cost_at_ms(1, 500), cost_at_ms(1, 1_000), cost_at_ms(4, 3_000)],
     )
     .passes(check);
-    with_grants(bucket.clone(), &[cost_at_ms(5, 0), cost_at_ms(1, 499)]).violates("S1", check);
-    with_grants(bucket, &[cost_at_ms(5, 0), cost_at_ms(5, 2_400)]).violates("S1", check);
+    with_grants(bucket.clone(), &[cost_at_ms(5, 0), cost_at_ms(1, 499)]).violates(RATE_GUARANTEE, check);
+    with_grants(bucket, &[cost_at_ms(5, 0), cost_at_ms(5, 2_400)]).violates(RATE_GUARANTEE, check);
 }
 
 #[test]
@@ -72,7 +77,7 @@ fn the_rate_checker_ignores_unsent_and_fully_refunded_calls() {
     let mut run = with_grants(bucket_of(1), &[cost_at_ms(1, 0)]);
     run.log_at_ms(10, release_permit(1), released());
     run.log_at_ms(20, acquire("2"), granted(2));
-    run.violates("S1", check);
+    run.violates(RATE_GUARANTEE, check);
 }
 
 #[test]
@@ -85,7 +90,7 @@ fn changing_the_capacity_does_not_refill_a_bucket() {
         run
     };
     with_capacity_and_cost(50, 1).passes(check);
-    with_capacity_and_cost(50, 2).violates("S1", check);
+    with_capacity_and_cost(50, 2).violates(RATE_GUARANTEE, check);
     with_capacity_and_cost(1, 1).passes(check);
 }
 
@@ -96,7 +101,7 @@ fn a_leaky_bucket_must_space_its_grants() {
     with_grants(leaky_bucket.clone(), &[cost_at_ms(1, 0), cost_at_ms(2, 500), cost_at_ms(1, 1_500)])
         .passes(check);
     with_grants(leaky_bucket, &[cost_at_ms(1, 0), cost_at_ms(2, 500), cost_at_ms(1, 1_499)])
-        .violates("S1", check);
+        .violates(RATE_GUARANTEE, check);
 }
 
 #[test]
@@ -110,17 +115,18 @@ fn a_sliding_window_limits_every_interval_of_its_period() {
     )
     .passes(check);
     with_grants(window, &[cost_at_ms(1, 0), cost_at_ms(2, 900), cost_at_ms(1, 1_001), cost_at_ms(2, 1_900)])
-        .violates("S1", check);
+        .violates(RATE_GUARANTEE, check);
 }
 
 #[test]
 fn a_grant_counts_in_every_fixed_window_in_which_its_call_may_arrive() {
     with_grants(window(Anchor::Epoch), &[cost_at_ms(2, 900), cost_at_ms(2, 1_000)]).passes(check);
-    with_grants(window(Anchor::Epoch), &[cost_at_ms(2, 900), cost_at_ms(1, 999)]).violates("S1", check);
+    with_grants(window(Anchor::Epoch), &[cost_at_ms(2, 900), cost_at_ms(1, 999)])
+        .violates(RATE_GUARANTEE, check);
 
     // If the vendor's clock may be off by 50 ms, both calls can fall into the same window.
     with_grants(window_with_skew_ms(Anchor::Epoch, 50), &[cost_at_ms(2, 970), cost_at_ms(1, 1_020)])
-        .violates("S1", check);
+        .violates(RATE_GUARANTEE, check);
 
     // This window lasts from 900 ms to 1,900 ms.
     with_grants(window(Anchor::FirstRequest), &[cost_at_ms(2, 900), cost_at_ms(2, 1_900)]).passes(check);
@@ -128,7 +134,7 @@ fn a_grant_counts_in_every_fixed_window_in_which_its_call_may_arrive() {
         window(Anchor::FirstRequest),
         &[cost_at_ms(1, 900), cost_at_ms(1, 1_000), cost_at_ms(1, 1_899)],
     )
-    .violates("S1", check);
+    .violates(RATE_GUARANTEE, check);
 }
 
 #[test]
@@ -145,7 +151,7 @@ fn a_daily_window_resets_at_midnight_in_its_time_zone() {
     )
     .passes(check);
     with_grants(LimitKind::FixedWindow(window), &[cost_at_ms(1, 23 * HOUR_MS), cost_at_ms(1, 25 * HOUR_MS)])
-        .violates("S1", check);
+        .violates(RATE_GUARANTEE, check);
 }
 
 #[test]
@@ -154,7 +160,7 @@ fn a_bucket_must_report_its_exact_level() {
     for (available, is_valid) in [(2, true), (1, false)] {
         let mut run = with_grants(bucket_of(5), &[cost_at_ms(3, 0)]);
         run.log_at_ms(1_000, acquire("later"), with_usage(granted(2), Usage { amount: 5, available }));
-        if is_valid { run.passes(check) } else { run.violates("S1", check) }
+        if is_valid { run.passes(check) } else { run.violates(RATE_GUARANTEE, check) }
     }
 }
 
@@ -171,7 +177,7 @@ fn changing_the_alignment_of_a_fixed_window_starts_a_new_window() {
     // The new window opens with the first request at 900 ms, and not on the full second.
     after_realignment(&[cost_at_ms(2, 900), cost_at_ms(2, 1_900)]).passes(check);
     after_realignment(&[cost_at_ms(1, 900), cost_at_ms(1, 1_000), cost_at_ms(1, 1_899)])
-        .violates("S1", check);
+        .violates(RATE_GUARANTEE, check);
 }
 
 #[test]
@@ -189,7 +195,7 @@ fn a_call_reported_as_unsent_before_its_window_closes_does_not_set_the_window_st
         if reported_ms < 1_000 {
             grant(&mut run);
         }
-        if is_valid { run.passes(check) } else { run.violates("S1", check) }
+        if is_valid { run.passes(check) } else { run.violates(RATE_GUARANTEE, check) }
     }
 }
 
@@ -208,6 +214,6 @@ fn raising_the_capacity_adds_tokens_only_to_a_full_bucket() {
         let mut run = with_grants(bucket_of(5), &[cost_at_ms(1, 0), cost_at_ms(cost_before_raise, 3_000)]);
         redefine_at_ms(&mut run, 3_000, bucket_of(9));
         run.log_at_ms(3_000, acquire_with_cost("later", cost_after_raise), granted(9));
-        if is_valid { run.passes(check) } else { run.violates("S1", check) }
+        if is_valid { run.passes(check) } else { run.violates(RATE_GUARANTEE, check) }
     }
 }

@@ -89,10 +89,14 @@ type UsageByCounter = BTreeMap<(LimitName, Label), CounterAmounts>;
 /// The used and the available amount of each counter that is in use, by limit and scope value.
 fn counter_usage(limiter: &Limiter, stamp: Stamp, name: &ResourceName) -> UsageByCounter {
     let mut by_counter = BTreeMap::new();
-    let Some(usage) = limiter.usage(stamp, name, None, MAX_LISTED, MAX_LISTED) else { return by_counter };
+    let all_scope_values = None;
+    let Some(usage) = limiter.usage(stamp, name, all_scope_values, MAX_LISTED, MAX_LISTED) else {
+        return by_counter;
+    };
     for limit in usage.limits {
         for counter in limit.counters {
-            if !counter.full_in.is_zero() {
+            let is_fully_available = counter.full_in.is_zero();
+            if !is_fully_available {
                 let amounts = CounterAmounts { used: counter.used, available: counter.available };
                 by_counter.insert((limit.limit.clone(), counter.scope_value), amounts);
             }
@@ -113,6 +117,7 @@ fn permit_request(command: &Command) -> Option<&Acquire> {
 fn new_grant<'a>(command: &Command, result: &'a CommandResult) -> Option<(Acquire, &'a Grant)> {
     match result {
         Ok(CommandOutcome::Granted(grant)) if !grant.replayed => {
+            // A request can name alternative resources. `choice` rewrites it for the resource that granted it.
             let acquire = permit_request(command)?.choice(grant.alternative)?.into_owned();
             Some((Acquire { alternatives: vec![], ..acquire }, grant))
         }

@@ -39,8 +39,10 @@ pub(crate) struct Conditions {
     /// duplicate reports.
     #[n(1)]
     reported_failures: BTreeSet<u64>,
+    /// The calls that failed recently, so that a call and its retries count as a single failure.
     #[cbor(n(2), default, skip_if = "FailedCalls::is_empty")]
     failed_calls: FailedCalls,
+    /// Limits retries to a share of the recent calls.
     #[cbor(n(3), default, skip_if = "RetryBudget::is_unused")]
     retry_budget: RetryBudget,
     /// Detects a vendor that throttles with 503 instead of 429. Only log version 5 uses it.
@@ -120,6 +122,8 @@ impl Conditions {
     }
 
     /// Records the outcome of one attempt of a call, and returns whether it was a failed retry.
+    ///
+    /// `last_granted` is the newest permit so far. If this attempt failed, an attempt with a later permit counts as its retry.
     pub(crate) fn note_try(
         &mut self,
         call: CallId,
@@ -196,7 +200,8 @@ impl Conditions {
         lease_end: ClusterTime,
         now: ClusterTime,
     ) {
-        for entry_key in [&Label::default(), key] {
+        let whole = Label::default();
+        for entry_key in [&whole, key] {
             let Some((condition, breaker)) =
                 self.by_key.get_mut(entry_key).zip(resource.breaker_of(entry_key))
             else {
@@ -282,7 +287,8 @@ impl Conditions {
         self.condition_mut(key).ramp_up_after_pause(Rates::of_key(resource, key, version), until, now);
     }
 
-    /// The last permit that was granted before an operator resumed the key.
+    /// The last permit that was granted before an operator resumed the key, or before an older log version lowered its rate.
+    /// Permit 0 if neither has happened.
     pub(crate) fn resumed_after(&self, key: &Label) -> PermitId {
         PermitId(self.by_key.get(key).map_or(0, |(_, condition)| condition.lowered_after))
     }
@@ -373,6 +379,7 @@ impl Condition {
         now: ClusterTime,
     ) -> CircuitChange {
         if circuit.state == CircuitState::Closed && self.active_pace(now).is_none() {
+            // An outage of unknown length counts as the longest possible outage.
             let outage = circuit.open_for.unwrap_or(Nanos::MAX);
             let begins_at = now;
             self.ramp(Rates::of_key(resource, key, version), PaceCause::Outage, outage, begins_at, now);

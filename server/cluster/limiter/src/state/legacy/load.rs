@@ -3,6 +3,9 @@
 //!
 //! A call is counted at the time of its grant, and counts as accepted unless it is reported as refused. So callers need not
 //! report successes, and it does not matter that refusals come back sooner than successes.
+//!
+//! *Noise* means refusals that happen at any rate. A *cluster* here is a period with clearly more refusals than noise explains.
+//! Rates are measured over a `window` of time, and calls are counted in short intervals of that window.
 
 use minicbor::{Decode, Encode};
 
@@ -23,9 +26,9 @@ const WINDOWS_KEPT: u64 = 3;
 const CLUSTER_LASTS_MAX: Nanos = Nanos::from_secs(300);
 
 /// The vendor may refuse one call per this many accepted calls before that counts as a sign of a rate limit.
-/// `ACCEPTED_PER_LOUD_NOISE` applies instead if the vendor is known to refuse some calls however slowly they are sent.
-const ACCEPTED_PER_NOISE: u128 = 20;
-const ACCEPTED_PER_LOUD_NOISE: u128 = 6;
+/// `ACCEPTED_PER_REFUSAL_IF_NOISY` applies instead if the vendor is known to refuse some calls however slowly they are sent.
+const ACCEPTED_PER_REFUSAL: u128 = 20;
+const ACCEPTED_PER_REFUSAL_IF_NOISY: u128 = 6;
 
 /// Refusals count as a cluster, which lowers the rate, when they exceed the number tolerated as random by this many. If the vendor
 /// refuses 1 % of calls at random, about one call in 500,000 causes a false alarm.
@@ -162,8 +165,8 @@ impl RecentCalls {
         rates.max()
     }
 
-    /// The calls that the vendor accepted in the last `window`, if they came faster than the rate `full` on average.
-    pub fn burst(&self, full: u64, window: Nanos, now: ClusterTime) -> Option<Burst> {
+    /// The calls that the vendor accepted in the last `window`, if they came faster than `full_rate` on average.
+    pub fn burst(&self, full_rate: u64, window: Nanos, now: ClusterTime) -> Option<Burst> {
         let counted = || self.intervals.iter().filter(|interval| now.since(interval.start) < window);
         let accepted = counted().fold(0_u64, |sum, interval| sum.saturating_add(interval.accepted));
         // A few stray calls before the burst free too little room when they leave the window.
@@ -173,7 +176,7 @@ impl RecentCalls {
             earlier > accepted / STRAY_ONE_IN
         })?;
         let (mean, leaves_at) = (per_second(accepted, window), first.start + self.width + window);
-        (per_second(accepted, now.since(first.start)) > full).then_some(Burst { mean, leaves_at })
+        (per_second(accepted, now.since(first.start)) > full_rate).then_some(Burst { mean, leaves_at })
     }
 
     /// The mean rate that the vendor accepted since `since`, over the intervals that are still stored. `None` if it accepted
@@ -186,7 +189,7 @@ impl RecentCalls {
 
     /// The current tolerance for random refusals: one refusal is tolerated per this many accepted calls.
     fn accepted_per_tolerated_refusal(&self, now: ClusterTime) -> u128 {
-        if self.is_noisy(now) { ACCEPTED_PER_LOUD_NOISE } else { ACCEPTED_PER_NOISE }
+        if self.is_noisy(now) { ACCEPTED_PER_REFUSAL_IF_NOISY } else { ACCEPTED_PER_REFUSAL }
     }
 
     fn containing(&mut self, at: ClusterTime) -> Option<&mut Interval> {

@@ -1,4 +1,7 @@
 //! Makes one attempt: gets a connection, sends the request, and reads the start of the response.
+//!
+//! [`warm_up`] runs before the call has a permit, and [`send`] afterwards. The [`Ticket`] holds that permit, and collects the
+//! details that are needed to release it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,7 +55,7 @@ pub enum SendOutcome {
     /// Nothing was sent, and the call needs a new permit. Either the permit expired while connecting, or the vendor had closed
     /// the connection.
     NeedsNewPermit,
-    /// Nothing was sent, because this grant has no valid OAuth access token.
+    /// Nothing was sent, because this OAuth grant (an authorization at the vendor) has no valid access token.
     NoAccessToken(Arc<Grant>),
 }
 
@@ -116,8 +119,8 @@ pub async fn send(
     let in_flight = InFlight::new(call, ticket, Box::pin(connection.try_send_request(request)));
     let response = match wait_for_head(in_flight, &instance).await {
         Ok(Ok(response)) => response,
+        Ok(Err(connection_error)) => return handle_send_error(call, ticket, connection_error),
         Err(given_up) => return given_up,
-        Ok(Err(error)) => return handle_send_error(call, ticket, error),
     };
 
     record_response_head(call, ticket, response.status(), began);

@@ -3,6 +3,8 @@
 //! A cache key covers everything that decides access: the origin, the credential that goes to the vendor, and the caller's token.
 //! It includes every header that is not known to be irrelevant to the response. So a credential in an unknown header still keeps
 //! two callers apart.
+//!
+//! A route that sets `shared` uses [`KeyScope::AllCallers`], which leaves out the caller's token and the known credential headers.
 
 use ring::digest::{Context, SHA256};
 
@@ -54,13 +56,14 @@ fn hash(call: &Call, scope: KeyScope, more: &[&str]) -> Hash {
     }
     // Hash the vendor credentials and the version of the tenant's last removal. A new customer that reuses a tenant's name
     // differs in one of them, and so cannot get the former customer's responses.
-    let has_credentials_per_tenant = call.upstream.credentials.is_none();
-    if scope == KeyScope::OneCaller || has_credentials_per_tenant {
+    let tenants_share_credentials = call.upstream.credentials.is_some();
+    if scope == KeyScope::OneCaller || !tenants_share_credentials {
         for secret in call.instance.credentials.identities() {
             add(secret.as_bytes());
         }
     }
-    if call.instance.tenant.removed_at > 0 {
+    let was_tenant_ever_removed = call.instance.tenant.removed_at > 0;
+    if was_tenant_ever_removed {
         add(&call.instance.tenant.removed_at.to_le_bytes());
     }
     hash.finish().as_ref().try_into().expect("a SHA-256 hash has 32 bytes")
