@@ -1,5 +1,5 @@
-//! Keeps an import's results and idempotency keys past their normal expiry, so that a second run can skip rows that were already
-//! sent.
+//! Keeps an import's results and idempotency keys past their normal expiry, so that a second run can skip the input that was
+//! already sent.
 //!
 //! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may span several lines
 //! (queues of calls), and ends when all its calls have finished. When one of its calls is finally erased, the idempotency key
@@ -25,7 +25,7 @@ const POSTPONEMENT_MIN: Millis = 60_000;
 
 /// After its end, an import keeps its keys for this long.
 pub(crate) const KEYS_KEPT: Millis = 30 * DAY;
-/// After its end, an import keeps its row for this long, so that a second run can be warned that the keys are gone.
+/// After its end, an import stays in `tollgate_imports` for this long, so that a second run can be warned that the keys are gone.
 pub(crate) const REMEMBERED: Millis = 400 * DAY;
 
 /// Counts the erased calls of an import on one resource.
@@ -88,7 +88,8 @@ pub(crate) fn expire(change: &mut Change<'_>, calls: &[CallRow]) -> Result<()> {
     let mut import_by_line = BTreeMap::new();
     for (id, line) in lines::by_id(change.database, change.shared, calls.iter().map(|call| call.line))? {
         if line.labels.is_import() {
-            import_by_line.insert(id, (last_active_at(change, &line.labels)?, line.labels));
+            let active_at = last_active_at(change, &line.labels)?;
+            import_by_line.insert(id, (active_at, line.labels));
         }
     }
 
@@ -178,6 +179,7 @@ fn last_active_at(change: &mut Change<'_>, labels: &LineLabels) -> Result<Millis
 }
 
 /// Copies the idempotency key of a call that is about to be erased to `tollgate_keys`, and counts it in the import's row.
+/// Does nothing for a call without a key, whose `idempotency_key` is 0.
 fn keep_key(change: &mut Change<'_>, call: &CallRow, labels: &LineLabels, active_at: Millis) -> Result<()> {
     let id = id(change.shared, labels);
     change.database.execute(

@@ -7,9 +7,9 @@
 //! For example, take a limit of two a second, and grants at 0, 900, 1,000 and 1,100 ms. If the first call was lost, the vendor's
 //! window opens at 900 ms and sees three calls.
 //!
-//! From `WINDOW_OPENING_CALL_PRESUMED_ARRIVED` on, the call that opens Tollgate's window counts as served unless its caller reports another
-//! outcome before that window ends. This is a documented risk. All other calls count as served only if they
-//! are reported as served.
+//! A call counts as served if it is reported as served. The call that opens Tollgate's window also does, unless its caller
+//! reports another outcome before that window ends. This is a documented risk. `counts_as_served` also has the rules of older
+//! log versions.
 //!
 //! `docs/reference/guarantees.md` defines S1.
 
@@ -31,7 +31,7 @@ use crate::history::History;
 /// A vendor call that Tollgate granted at the time `at`.
 struct Call {
     at: ClusterTime,
-    /// `None` if the call was never sent, so that it cannot open the vendor's window.
+    /// How much of the limit the call uses. `None` if it was never sent, so that it cannot open the vendor's window.
     weight: Option<u64>,
     was_served: bool,
     /// Whether the resource's definition is unchanged since the grant.
@@ -45,31 +45,6 @@ type CallsByCounter<'a> = BTreeMap<(&'a ResourceName, &'a LimitName, Label), Vec
 struct Outcomes {
     served: BTreeSet<PermitId>,
     released_at: BTreeMap<PermitId, ClusterTime>,
-}
-
-impl Outcomes {
-    /// Whether the limiter may assume that the vendor served the call that `step` granted.
-    fn counts_as_served(
-        &self,
-        step: &Step,
-        permit: PermitId,
-        window: &FixedWindow,
-        opens_window: bool,
-    ) -> bool {
-        if assumes_all_calls_arrive(step) || self.served.contains(&permit) {
-            return true;
-        }
-        let is_unreported_in_window =
-            self.released_at.get(&permit).is_none_or(|at| step.now.cluster + window.period <= *at);
-        step.log_version >= LogVersion::WINDOW_OPENING_CALL_PRESUMED_ARRIVED
-            && opens_window
-            && is_unreported_in_window
-    }
-}
-
-/// Under old log versions, the limiter assumed that every granted call reaches the vendor.
-fn assumes_all_calls_arrive(step: &Step) -> bool {
-    step.log_version < LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST
 }
 
 /// Checks the history for the properties that this module describes.
@@ -114,6 +89,31 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             }
         }
     }
+}
+
+impl Outcomes {
+    /// Whether the limiter may assume that the vendor served the call that `step` granted.
+    fn counts_as_served(
+        &self,
+        step: &Step,
+        permit: PermitId,
+        window: &FixedWindow,
+        opens_window: bool,
+    ) -> bool {
+        if assumes_all_calls_arrive(step) || self.served.contains(&permit) {
+            return true;
+        }
+        let is_unreported_in_window =
+            self.released_at.get(&permit).is_none_or(|at| step.now.cluster + window.period <= *at);
+        step.log_version >= LogVersion::WINDOW_OPENING_CALL_PRESUMED_ARRIVED
+            && opens_window
+            && is_unreported_in_window
+    }
+}
+
+/// Under old log versions, the limiter assumed that every granted call reaches the vendor.
+fn assumes_all_calls_arrive(step: &Step) -> bool {
+    step.log_version < LogVersion::WINDOW_OPENING_CALL_MAY_BE_LOST
 }
 
 /// Keeps two periods of calls: the possible openers, and the served calls before them that rule them out.

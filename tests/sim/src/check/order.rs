@@ -31,15 +31,15 @@ struct LoggedOperation<'a> {
 
 /// Checks the history for the properties that this module describes.
 pub fn check(history: &History, verdict: &mut Verdict) {
-    let mut indexes = BTreeMap::new();
+    let mut log_index_by_effect = BTreeMap::new();
     for step in steps(history) {
         if let Some(unique_effect) = unique_effect(step.command, step.result.as_ref().ok()) {
-            indexes.entry(unique_effect).or_insert(step.log_position.index);
+            log_index_by_effect.entry(unique_effect).or_insert(step.log_position.index);
         }
     }
     let operations = history.operations();
     let mut by_invocation: Vec<_> =
-        operations.iter().filter_map(|operation| find_in_log(operation, &indexes)).collect();
+        operations.iter().filter_map(|operation| find_in_log(operation, &log_index_by_effect)).collect();
     verdict.count("S7 operations in the log", by_invocation.len() as u64);
     let mut by_reply = by_invocation.clone();
     by_reply.sort_by_key(|logged| logged.replied_at);
@@ -66,7 +66,7 @@ pub fn check(history: &History, verdict: &mut Verdict) {
 /// Returns the operation with its reply time and log index, if the reply identifies a log entry.
 fn find_in_log<'a>(
     operation: &'a Operation<'a>,
-    indexes: &BTreeMap<UniqueEffect, u64>,
+    log_index_by_effect: &BTreeMap<UniqueEffect, u64>,
 ) -> Option<LoggedOperation<'a>> {
     let (replied_at, answer) = operation.answer()?;
     // The log entry of a retried release may belong to an earlier attempt.
@@ -74,7 +74,7 @@ fn find_in_log<'a>(
         return None;
     }
     let unique_effect = unique_effect(&operation.call.command, answer.as_ref().ok())?;
-    Some(LoggedOperation { operation, replied_at, index: *indexes.get(&unique_effect)? })
+    Some(LoggedOperation { operation, replied_at, index: *log_index_by_effect.get(&unique_effect)? })
 }
 
 fn unique_effect(command: &Command, outcome: Option<&CommandOutcome>) -> Option<UniqueEffect> {

@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 use super::CowMap;
 use crate::model::{ClusterTime, RefreshClaim, RefreshConflict, TokenId};
 
-/// Each claim looks at this many other grants, and removes those that have expired.
+/// Each claim looks at this many other grants, and removes those that nothing has claimed for `RefreshClaim::KEPT_FOR`.
 const CHECKED_PER_CLAIM: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -30,6 +30,7 @@ struct NewestVersion {
     /// Until this time, only `proxy` may use this version.
     #[n(2)]
     claimed_until: ClusterTime,
+    /// The team whose quota this record counts against. `None` if it counts against no team.
     #[n(3)]
     team: Option<TokenId>,
 }

@@ -171,6 +171,7 @@ impl<'a> Row<'a> {
         self.instances.push(instance);
     }
 
+    /// Builds the full row. `summarise` returns `None` unless the entry is a template.
     fn build(&self, snapshot: &OverviewSnapshot) -> ResourceOverview {
         match summarise(snapshot, &self.entry.name, &self.instances) {
             Some(instances) => snapshot.template_row(&self.entry.name, instances),

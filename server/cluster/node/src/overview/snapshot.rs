@@ -71,7 +71,7 @@ pub struct ResourceEntry {
     pub held_slots: u64,
     /// The usage of the limits whose period is a day or longer.
     pub quotas: Vec<Quota>,
-    /// For a stopped resource, a limit that has no room.
+    /// For a resource that grants nothing (is *stopped*), a limit that has no room.
     pub full_limit: Option<FullLimit>,
     /// No request waits, and every limit has room.
     pub has_room: bool,
@@ -108,8 +108,8 @@ struct RowSource {
 }
 
 impl OverviewSnapshot {
-    /// Builds the snapshot. `activity` is the data that only the leader has, such as waiting requests. It is `None` while some
-    /// node runs a version that is too old to report it.
+    /// Builds the snapshot. `figures` holds a copy of all resources and their recent failures. `activity` is the data that only
+    /// the leader has, such as waiting requests. It is `None` while some node runs a version that is too old to report it.
     pub fn new(figures: Figures, activity: Option<Activity>) -> OverviewSnapshot {
         let notice = match &activity {
             Some(activity) => activity.storage_full.then_some(STORAGE_FULL),
@@ -129,7 +129,7 @@ impl OverviewSnapshot {
             quota_users: figures.quota_users,
             now: figures.now,
         };
-        let mut entries: Vec<_> = source.resources.figures().map(|figures| source.entry(figures)).collect();
+        let mut entries: Vec<_> = source.resources.figures().map(|resource| source.entry(resource)).collect();
         entries.extend(source.failing_idle_instances());
         entries.sort_by(|left, right| left.name.cmp(&right.name));
         OverviewSnapshot {

@@ -1,4 +1,8 @@
 //! The request that the queue is checking, and how it is ranked against the other requests in each wait line.
+//!
+//! A *flow* is a group of similar requests that are served in order of arrival. A request's *passages* list the capacity that it
+//! would use, each with the line that waits for that capacity. A *key* is one of the resource's API keys, and an empty key in a
+//! line means any key.
 
 use std::sync::Arc;
 
@@ -16,6 +20,7 @@ use crate::{
 pub(crate) struct Candidate {
     pub flow: FlowId,
     pub arrival: Arrival,
+    /// The properties that the flow's requests share, such as priority and consumer. This is not an API key.
     pub key: Arc<FlowKey>,
     /// The wait line that holds the request, which names the limit or other obstacle that blocks it. `None` if it is not in any
     /// line yet.
@@ -26,6 +31,8 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
+    /// Returns the data needed to rank this request. If its consumer is new to a line, `seniority` decides where it starts: only
+    /// a request that has already waited may start ahead of all waiting consumers.
     pub(super) fn as_contender(&self) -> Contender<'_> {
         Contender {
             flow: self.flow,

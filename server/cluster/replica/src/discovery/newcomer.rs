@@ -1,10 +1,10 @@
 //! The discovery state machine of a node that has no id yet.
 //!
-//! The node probes its peers in rounds until it can join a cluster or found (create) a new cluster. The caller sends the
+//! The node probes its peers in rounds until it can join a cluster or found (create) a new cluster. Its driver sends the
 //! questions from `begin_round`, and passes the answers to `end_round`. Each way takes several rounds:
 //!
 //! * Joining: learn the leader's address, ask the leader for an id, and find that id in a peer's member list.
-//! * Founding: find that all peers are empty, and confirm in the next round that they have not changed.
+//! * Founding: find that all peers are *empty* (have no id), and confirm in the next round that they have not changed.
 //!
 //! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
@@ -183,6 +183,7 @@ impl Newcomer {
                 members.admitted(&self.this)
             };
             if let Some(own_record) = own_record {
+                // The members are still the founders if that peer has applied no log entry since the founding.
                 let founders = if *are_founders { Some(members.clone()) } else { None };
                 return Some(Admission { id: own_record.id, founders });
             }

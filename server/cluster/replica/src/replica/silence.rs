@@ -1,10 +1,13 @@
 //! Frees the concurrency slots of workers that have died or frozen. The leader keeps a *session* for each worker, and calls the
 //! worker *silent* when its heartbeats stop.
 //!
-//! * After [`PAUSE_AFTER`] of silence, the worker's requests leave the waiting queue, so that they are granted no slots. They
-//!   return to their positions with its next heartbeat. If the worker was alive after all, it is only briefly delayed.
+//! * After [`PAUSE_AFTER`] of silence, the worker's requests are *parked*: they leave the waiting queue, so that they are granted
+//!   no slots. They return to their positions with its next heartbeat, so a live worker is only briefly delayed.
 //! * After [`FREE_AFTER`], its permits are marked as silent, and their slots are freed when the vendor calls have probably ended.
 //!   Freeing a live worker's slots could exceed a limit, so this time counts only while the cluster can receive heartbeats.
+//!
+//! A permit *follows* a session if its slots depend on that worker's heartbeats. The leader marks such permits with log commands
+//! of its own, `MarkSilent` and `MarkAlive`.
 //!
 //! Sessions are not replicated. A new leader learns them from the next heartbeats, and leases apply until then.
 //!

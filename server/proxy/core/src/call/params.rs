@@ -2,6 +2,8 @@
 //!
 //! A call reserves a *cost* on the limits that count requests, and an *amount* in each other unit (*dimension*), such as credits.
 //! A search may reserve a cost of 1 and an amount of 50 credits. Its response may then state what the vendor really charged.
+//!
+//! An `Instance` is the proxy's state for the called resource, and an `Upload` is the request's body.
 
 use std::sync::Arc;
 
@@ -49,6 +51,7 @@ pub struct CallParams {
     pub llm: Option<Box<LlmCall>>,
     /// The shape of the call's GraphQL query, if the route learns what such queries reserve.
     pub query: Option<QueryShape>,
+    /// The parts of a batch request, and what they reserve. `None` for other calls, or if there are no parts or too many.
     pub(crate) batch: Option<Arc<Batch>>,
 }
 
@@ -164,9 +167,9 @@ impl CallParams {
     pub fn corrects_cost_on(&self, limit: &str) -> bool {
         // A limit that counts plain requests has an empty dimension.
         let dimension = self.route.amount.as_ref().map_or("", |(dimension, _)| dimension);
-        let mut limits = self.definition.0.limits.iter();
+        let Definition(resource) = self.definition.as_ref();
         CostFeedback::of(&self.route) == CostFeedback::RealCost
-            && limits.any(|known| known.name == limit && known.dimension == dimension)
+            && resource.limits.iter().any(|known| known.name == limit && known.dimension == dimension)
     }
 
     /// Reserves `estimate` in place of the route's amount, or in place of its cost if the route has no dimension.

@@ -98,7 +98,8 @@ impl Summary {
         for name in self.should_retry_headers.drain(..) {
             headers.insert(name, HeaderValue::from_static("false"));
         }
-        if let Ok(remaining) = HeaderValue::try_from(mem::take(&mut self.remaining))
+        let remaining = mem::take(&mut self.remaining);
+        if let Ok(remaining) = HeaderValue::try_from(remaining)
             && !remaining.is_empty()
         {
             headers.insert(REMAINING, remaining);

@@ -1,4 +1,7 @@
 //! Performs a call while its caller waits, and repeats its attempts until one is final.
+//!
+//! Besides the call's own limit on tries, the cluster has a *retry budget* for each resource. A failure that is *over budget* is
+//! not retried.
 
 use std::time::Duration;
 
@@ -16,10 +19,12 @@ use crate::{
 ///
 /// Large futures are boxed, so that a waiting call holds only the memory of its current step.
 pub async fn perform(call: &mut Call) -> Result<Response<Body>, Refusal> {
+    // The cache or an identical call may provide the response, so that no attempt is needed.
     if let Some(response) = begin(call).await? {
         return Ok(response);
     }
     let exchange = attempt_until_final(call).await;
+    // Relay the response. A read also shares it with identical calls, and a write invalidates stale cache entries.
     Box::pin(finish(call, exchange)).await
 }
 

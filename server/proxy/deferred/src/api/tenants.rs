@@ -3,6 +3,9 @@
 //! A *tenant* is a customer with its own vendor account, such as `hubspot/4711` of the resource template `hubspot/*`. To
 //! *connect* a tenant is to store its secrets. A *grant* is one OAuth authorization: a refresh token and the access tokens that
 //! it yields. A *line* is a queue of deferred calls that wait for the same limits. The *viewer* is the sender of the API request.
+//!
+//! The name of a tenant's resource is its `instance`. Each change of a tenant gets a growing *version*, by which the proxy checks
+//! that the other proxies have seen the change.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -117,7 +120,7 @@ impl Api {
             tenants.into_iter().map(|tenant| (tenant.name.clone(), tenant)).collect();
         let has_found_requested = only.is_some() && !by_name.is_empty();
         if !has_found_requested {
-            self.add_tenants_of_held_calls(&mut by_name, only).await?;
+            self.add_tenants_awaiting_credentials(&mut by_name, only).await?;
         }
         Ok(by_name
             .values()
@@ -127,7 +130,7 @@ impl Api {
     }
 
     /// Adds the tenants that have no secrets or grant left, but still have deferred calls that wait for a credential.
-    async fn add_tenants_of_held_calls(
+    async fn add_tenants_awaiting_credentials(
         &self,
         by_name: &mut BTreeMap<String, TenantStatus>,
         only: Option<&str>,
@@ -213,6 +216,7 @@ impl Api {
         // Write a heartbeat first, because a write detects whether the store has just been restored from a backup.
         deferred.store.heartbeat().await.map_err(store_error)?;
         deferred.poll_tenants(&self.context).await.map_err(store_error)?;
+        // A tenant is *lost* if the store lacks its last change, which may have been a removal.
         if tenant.is_lost() && !may_erase_calls {
             check_has_no_calls(deferred, tenant).await?;
         }

@@ -20,6 +20,7 @@ use crate::new_call::team;
 /// The sender of an API request. The default value is a sender without a token.
 #[derive(Default)]
 pub struct Viewer {
+    /// Empty for a sender without a token.
     team: String,
     token: Option<Token>,
     /// The resources that the token covers.
@@ -85,6 +86,7 @@ impl Viewer {
 
     /// Narrows a selection to the lines that the viewer may change. `None` if it names another team.
     pub fn narrow(&self, lines: Selector) -> Option<Selector> {
+        // Select only the resources that the token covers. Without a token, `None` allows all resources.
         let covered = self.token.as_ref().map(|token| token.resources.clone());
         if self.token_has(Permission::Administration) {
             return Some(Selector { covered, ..lines });
@@ -113,7 +115,8 @@ impl Viewer {
     /// stored.
     pub fn token_for(&self, line: &LineLabels) -> Option<String> {
         let token = self.token.as_ref()?;
-        let allows_consumer = token.consumers.is_empty() || token.consumers.contains(&line.consumer);
+        let allows_all_consumers = token.consumers.is_empty();
+        let allows_consumer = allows_all_consumers || token.consumers.contains(&line.consumer);
         let can_replace = line.team == self.team && self.token_has(Permission::Permits) && allows_consumer;
         if can_replace { self.secret.clone() } else { None }
     }

@@ -33,7 +33,7 @@ const OPEN_CALLS_MAX: usize = 512;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::state) struct CircuitEvidence {
-    /// The newest permit whose call has succeeded.
+    /// The id of the newest permit whose call has succeeded, or 0 if there is none. Ids grow in the order of the grants.
     #[n(0)]
     newest_served: u64,
     /// The current run of failures: the permits after `newest_served` whose calls have failed.
@@ -111,6 +111,7 @@ impl CircuitEvidence {
 
     /// Records a failure that counts, and returns whether it extends the failures in a row: no later call has succeeded.
     pub fn extend_failure_run(&mut self, permit: Option<PermitId>) -> bool {
+        // Without a permit id the order is unknown, so the failure is taken to be the newest call.
         let Some(permit) = permit else { return true };
         if permit.0 < self.newest_served {
             return false;
@@ -132,8 +133,8 @@ impl CircuitEvidence {
 }
 
 impl OpenCalls<'_> {
-    /// Counts the calls in flight whose permits lie between `after` and `before`, and were granted at `since` or later. If `key`
-    /// is not empty, only its calls count.
+    /// Counts the calls in flight whose permits lie between `after` and `before`, and were granted at `since` or later. Only the
+    /// calls with the API key `key` count, or all calls if `key` is empty.
     pub(in crate::state) fn count(
         self,
         after: Option<&PermitId>,
@@ -147,6 +148,7 @@ impl OpenCalls<'_> {
         let mut count = 0;
         for id in leased.chain(settleable).take(OPEN_CALLS_MAX) {
             let Some(permit) = self.permits.get(id) else { continue };
+            // An unanswered permit was released without a response, and is stored only because its slots are still taken.
             let is_in_flight = !permit.reported && !permit.is_unanswered;
             let matches_key = key.is_empty() || permit.key == *key;
             if is_in_flight && matches_key && permit.granted_at >= since {

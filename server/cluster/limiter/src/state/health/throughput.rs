@@ -1,6 +1,7 @@
 //! Measures the recent rate of grants, in millionths of a cost unit per second.
 //!
-//! It sizes the retry budget. It is also the rate to return to after a slowdown, if the resource has no rate limit.
+//! It sizes the retry budget, which is the number of failed calls that may be repeated. It is also the rate to return to after a
+//! slowdown, if the resource has no rate limit.
 
 use minicbor::{Decode, Encode};
 
@@ -29,12 +30,10 @@ impl Throughput {
 
     pub(crate) fn count(&mut self, cost: u64, version: LogVersion, now: ClusterTime) {
         *self = self.advanced_to(now);
+        let was_idle = self.granted == 0 && self.granted_previously == 0;
         // Record when traffic starts, for `rate_since_traffic_began`. Log version 1 did not, and its entries must replay
         // unchanged.
-        if version >= LogVersion::RATE_MEASURED_SINCE_TRAFFIC_START
-            && self.granted == 0
-            && self.granted_previously == 0
-        {
+        if version >= LogVersion::RATE_MEASURED_SINCE_TRAFFIC_START && was_idle {
             self.began = Some(now);
         }
         self.granted = self.granted.saturating_add(cost);
@@ -80,7 +79,8 @@ impl Throughput {
     /// Returns the counts advanced to the interval that contains `now`.
     fn advanced_to(self, now: ClusterTime) -> Throughput {
         let number = interval(now);
-        match number.saturating_sub(self.number) {
+        let intervals_passed = number.saturating_sub(self.number);
+        match intervals_passed {
             0 => self,
             1 => Throughput { number, granted: 0, granted_previously: self.granted, began: self.began },
             _ => Throughput { number, ..Throughput::default() },

@@ -83,7 +83,7 @@ pub(crate) enum TemplateEvent {
     /// The template was deleted. Its instances move to this template with a shorter prefix, or else are deleted.
     #[n(1)]
     Deleted(#[n(0)] Option<Shared<ResourceState>>),
-    /// An operator took this action for the key, or for the whole template if the key is empty.
+    /// An operator took this action for the API key, or for the whole template if the key is empty.
     #[n(2)]
     OperatorAction(#[n(0)] Label, #[n(1)] OperatorAction),
 }
@@ -105,7 +105,7 @@ impl ResourceState {
         self.instance.as_ref().map(|instance| &instance.template)
     }
 
-    /// This template's definition, for the instance `name`.
+    /// The definition by which this template grants permits (`effective`), renamed for the instance `name`.
     fn definition_of(&self, name: &ResourceName) -> Resource {
         Resource { name: name.clone(), instances: None, ..Resource::clone(&self.effective) }
     }
@@ -152,6 +152,8 @@ impl ResourceState {
 
     /// Applies a template's change to this instance, if the change concerns it. Returns the circuits that close, or `None` if the
     /// instance has lost its template and must be deleted.
+    ///
+    /// `last_granted` is the newest permit so far. After a resume, the vendor's responses to permits up to that id are ignored.
     pub(crate) fn apply_template_change(
         &mut self,
         change: &TemplateChange,

@@ -60,10 +60,12 @@ enum Round {
 
 /// Waits for a permit or a cached result. `demand` keeps a vendor connection ready in case the permit is granted immediately.
 pub async fn wait(call: &mut Call, demand: Option<ConnectionDemand>) -> Result<Acquired, Refusal> {
+    // A GraphQL query reserves the cost of earlier queries with the same shape.
     if let Some(shape) = call.params.query {
         Box::pin(query_cost::reserve(call, shape)).await?;
     }
     let began = Instant::now();
+    // Prefer a share of a permit that the proxy has fetched in advance for similar calls.
     let acquired = match prefetch::take(call).await {
         Some(ticket) => Ok(Acquired::Granted(ticket)),
         None if call.params.batch.is_some() => Box::pin(batch::wait(call, demand)).await,
@@ -96,8 +98,8 @@ async fn acquire_from_cluster(
         let first_requested_at = call.wait.first_requested_at;
         call.wait.first_requested_at.get_or_insert(now);
         match request_or_queue(call, first_requested_at, demand.take()).await {
-            // Return the permit if the response would arrive after the caller's timeout. The caller's SDK would then retry, and
-            // could repeat a write that the vendor has performed.
+            // Return the permit if the response would arrive after the timeout that the caller has stated. Its SDK would then
+            // retry, and could repeat a write that the vendor has performed.
             Ok(Round::Acquired(Acquired::Granted(ticket)))
                 if call.wait.would_miss_announced_timeout(&call.params.endpoint) =>
             {
@@ -107,8 +109,12 @@ async fn acquire_from_cluster(
             Ok(Round::Acquired(acquired)) => return Ok(acquired),
             Ok(Round::AskAgain) => {}
             // The resource's definition may have changed since the call arrived. If so, retry with the new definition.
-            Err(refusal)
-                if refusal.reason == Reason::InvalidRequest && Box::pin(call.refresh_params()).await? => {}
+            Err(refusal) if refusal.reason == Reason::InvalidRequest => {
+                let have_params_changed = Box::pin(call.refresh_params()).await?;
+                if !have_params_changed {
+                    return Err(refusal);
+                }
+            }
             Err(refusal) => return Err(refusal),
         }
     }
@@ -271,6 +277,7 @@ async fn wait_for_other_proxy(call: &mut Call) -> Result<Round, Refusal> {
     match call.wait.in_queue(send_request(call, waiting)).await? {
         Err(Error::Denied(denial)) => {
             if denial.reason == DenialReason::CallUnderWay {
+                // The cluster recognises identical calls by this key. Without it, this call gets its own permit.
                 call.sharing.coalesce_key = None;
             }
             Ok(Round::AskAgain)

@@ -3,6 +3,8 @@
 //!
 //! Such a pace stays flat before it rises. In version 5 it is also *probing*: it rises in ever steeper linear segments, such as
 //! from 10 to 15, 30 and 60 calls a second, to find the rate that the vendor accepts.
+//!
+//! Rates are in millionths of a cost unit per second. `from` is the initial rate.
 
 use super::{MICROS, Pace, Probing, Progress, Segment};
 use crate::model::{ClusterTime, Nanos, PaceCause};
@@ -35,6 +37,7 @@ impl Pace {
         Pace { flat_for, ..self }
     }
 
+    /// The rate after rising for `nanos_risen`, and the integral of the rate over that time, which measures the allowed amount.
     pub(super) fn probing_progress(&self, probing: Probing, nanos_risen: u64) -> Progress {
         let mut nanos_left = nanos_risen;
         let mut total = Progress { rate: self.from, integral: 0 };
@@ -53,7 +56,7 @@ impl Pace {
 
     /// The linear stretches of the rise.
     fn segments(&self, probing: Probing) -> impl Iterator<Item = Segment> {
-        // Rise to `steep_from`, but at most to twice the initial rate.
+        // Rise slowly to `steep_from`, where the vendor has probably lifted its limit, but at most to twice the initial rate.
         let gain = probing.steep_from.saturating_sub(self.from).min(self.from);
         let first = self.segment(self.from, gain, probing.doubles_in);
         std::iter::successors(Some(first), |last| self.segment_after(last))

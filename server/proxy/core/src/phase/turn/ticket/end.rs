@@ -1,5 +1,7 @@
 //! Ends a ticket, which is one call's use of a permit: releases the permit, and reports the vendor's response to the cluster.
 //!
+//! A permit reserves a *cost* on the limits that count requests, and *amounts* in other units, such as LLM tokens.
+//!
 //! | Method | When | Refunds | Reports the response | Waits for the cluster |
 //! |---|---|---|---|---|
 //! | `give_back` | the call was not sent | cost and amounts | no | yes |
@@ -10,8 +12,10 @@
 //!
 //! The first three wait because a retry may follow, whose permit request must reach the cluster after the release.
 //!
-//! A ticket with a share of a prefetched permit has nothing to release, and reports in a separate request. The ticket of a
-//! batch also owns `earlier_groups`, the tickets for the batch's other groups of parts.
+//! A ticket has either its *own* permit, or a *share* of a permit that was prefetched for several calls. With a share, it has
+//! nothing to release, and reports in a separate request.
+//!
+//! A batch call groups its parts by subject and operation. Its ticket also owns the other groups' tickets, `earlier_groups`.
 
 use std::{mem, time::Duration};
 
@@ -69,18 +73,20 @@ impl Ticket {
     /// Ends a failed call, and waits until the cluster has received the feedback. Returns the cluster's interpretation of the
     /// vendor's response.
     pub async fn fail(mut self, observation: &Observation, call_id: String) -> Option<Understood> {
+        // A vendor that has responded is no longer working on the call, so the release may free the concurrency slots.
         if let Observation::Answered(_) = observation {
             self.record_vendor_done();
         }
         let cluster_advice = self.report_failure(observation, call_id).await;
-        // The failure counts once, so the other groups of a batch report only when the call reached the vendor.
+        // The failure counts once, so the other groups of a batch are released without an outcome, in the background.
         for ticket in &mut self.earlier_groups {
             if let Some(permit) = ticket.permit.take_own() {
                 ticket.build_release(permit, Outcome::Unknown).detach_inline();
             }
         }
         // After a rate limit error, calls to this endpoint must not bypass the pause with prefetched permits.
-        if let Some(cluster_advice) = cluster_advice.as_ref().filter(|cluster_advice| cluster_advice.limited)
+        if let Some(cluster_advice) = &cluster_advice
+            && cluster_advice.limited
         {
             self.instance.prefetch_pool.exclude_endpoint(&self.endpoint, cluster_advice.wait);
         }
