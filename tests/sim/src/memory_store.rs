@@ -20,8 +20,8 @@ pub struct MemoryStore {
 #[derive(Clone, Debug, Default)]
 struct Disk {
     synced: Contents,
-    // The page cache after a failed sync. The kernel keeps the unwritten pages and marks them clean.
-    cached: Option<Contents>,
+    // `None` unless a sync has failed. The kernel keeps the unwritten pages and marks them clean.
+    cache_after_failed_sync: Option<Contents>,
     // In the order in which they were written since the last sync.
     unsynced: Vec<WriteBatch>,
     // The marker that the node has had a log, which tells a lost log from a new node.
@@ -43,12 +43,12 @@ impl MemoryStore {
         MemoryStore::default()
     }
 
-    /// Writes a batch into the cache of the disk: a crash may lose it until [`MemoryStore::sync`].
+    /// Queues a batch. Reads do not see it, and a crash may lose it, until [`MemoryStore::sync`].
     pub fn write_unsynced(&self, batch: WriteBatch) {
         self.disk.lock().unsynced.push(batch);
     }
 
-    /// Makes everything durable.
+    /// Applies the queued batches. They are durable, unless an earlier sync has failed.
     pub fn sync(&self) {
         let mut disk = self.disk.lock();
         for batch in std::mem::take(&mut disk.unsynced) {
@@ -63,7 +63,7 @@ impl MemoryStore {
         for batch in &std::mem::take(&mut disk.unsynced) {
             visible.write(batch);
         }
-        disk.cached = Some(visible);
+        disk.cache_after_failed_sync = Some(visible);
     }
 
     /// Simulates a power failure, which loses all but the first `kept` unsynced batches.
@@ -73,9 +73,9 @@ impl MemoryStore {
         self.cut_power();
     }
 
-    /// Drops the page cache.
+    /// Drops the page cache that a failed sync has left. Unlike [`MemoryStore::crash`], it leaves the queued batches alone.
     pub fn cut_power(&self) {
-        self.disk.lock().cached = None;
+        self.disk.lock().cache_after_failed_sync = None;
     }
 
     /// Deletes the log, but keeps the marker that the node has had a log.
@@ -109,13 +109,13 @@ impl MemoryStore {
 
 impl Disk {
     fn visible(&self) -> &Contents {
-        self.cached.as_ref().unwrap_or(&self.synced)
+        self.cache_after_failed_sync.as_ref().unwrap_or(&self.synced)
     }
 
     /// The contents that writes change. A failed sync leaves a hole in the log, so a power cut loses all
     /// later writes too.
     fn visible_mut(&mut self) -> &mut Contents {
-        self.cached.as_mut().unwrap_or(&mut self.synced)
+        self.cache_after_failed_sync.as_mut().unwrap_or(&mut self.synced)
     }
 }
 

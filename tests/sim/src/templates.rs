@@ -31,7 +31,8 @@ pub const INSTANCES: [&str; 8] =
 /// How many of the [`INSTANCES`] are busy at a time.
 const BUSY_INSTANCES: u64 = 3;
 
-/// When the operator defines the templates in a cluster that begins outdated. Two rolling restarts have usually upgraded it by then.
+/// When the operator defines the templates in a cluster that begins *outdated*, on an older release.
+/// Two rolling restarts have usually upgraded it by then.
 const UPGRADED_AT_MS: u64 = 12_000;
 
 /// The settings of a run with templates.
@@ -102,6 +103,7 @@ impl Templates {
 
     /// Converts a change into a task for the operator.
     pub fn operator_task(&self, change: TemplateChange) -> OperatorTask {
+        // An empty key stands for the whole resource.
         let key = Label::default();
         match change {
             TemplateChange::Define { name_index, seed } => {
@@ -127,10 +129,14 @@ impl Templates {
     /// that survives an update can be refilled by mistake.
     fn definition(&self, name_index: usize, seed: u64) -> Resource {
         let mut random = Random::new(seed, "template");
+        let resource_number = 0;
         let resource = match name_index {
-            STEADY_TEMPLATE => workload::draw_static_resource(0, seed),
-            _ if random.chance_per_mille(200) => workload::draw_resource(0, seed),
-            _ => workload::with_other_amounts(workload::draw_resource(0, self.definition), &mut random),
+            STEADY_TEMPLATE => workload::draw_static_resource(resource_number, seed),
+            _ if random.chance_per_mille(200) => workload::draw_resource(resource_number, seed),
+            _ => workload::with_other_amounts(
+                workload::draw_resource(resource_number, self.definition),
+                &mut random,
+            ),
         };
         let name = name_at(name_index);
         let instances = name.is_template().then(|| InstanceRules {
@@ -155,9 +161,9 @@ pub fn draw_changes(seed: u64, end_ms: u64, begins_outdated: bool) -> Vec<Planne
     }
 
     // Once the templates exist, change them at random intervals.
-    let pause_ms = *random.pick(&[1_000, 2_500, 6_000]);
+    let interval_ms = *random.pick(&[1_000, 2_500, 6_000]);
     while at_ms < end_ms {
-        at_ms += random.between(pause_ms / 4, pause_ms * 2);
+        at_ms += random.between(interval_ms / 4, interval_ms * 2);
         let (change, undo) = draw_change(&mut random);
         planned.push(planned_change(at_ms, change));
         planned.extend(undo.map(|undo| planned_change(at_ms + random.between(100, 4_000), undo)));

@@ -1,4 +1,7 @@
 //! Resources, and their usage and history.
+//!
+//! `call!` makes one RPC within the client's deadline. Its second argument is the [`Repeat`] variant that says when a retry is
+//! safe. [`when_upgraded`] also retries while the cluster says that some node may be too old for the request.
 
 use tollgate_proto::v1::{
     self, history_service_client::HistoryServiceClient, overview_service_client::OverviewServiceClient,
@@ -133,6 +136,7 @@ impl<'a> Resources<'a> {
         check_sendable(token)?;
         let request =
             v1::DeleteResourceRequest { name: name.to_owned(), generation: ANY_GENERATION, force: true };
+        // These are the steps of `call!`, which cannot set another token.
         let budget = RetryBudget::immediate(self.client.deadline(), Repeat::OnlyIfNotExecuted);
         let token = token.to_owned();
         let response = self.client.call(budget, move |attempt| {

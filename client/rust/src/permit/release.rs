@@ -190,6 +190,7 @@ impl Release {
         let Release { client, request, deadline, grant } = self;
         let held_until = grant.as_ref().and_then(|grant| grant.held_until());
         if let Some(grant) = &grant {
+            // This release takes over: stop the renewals, and make dropping the permit do nothing.
             grant.disarm();
             // Send only a report if the call is unanswered and the cluster is too old to keep the slots of a released permit.
             if let Some(report) = grant.report_instead_of(&request) {
@@ -218,8 +219,8 @@ impl Release {
         self.detach_with(ending::release_inline);
     }
 
-    /// Hands the release to `send`. For an unanswered call on a cluster before 0.5.0, it sends a report instead, to keep the
-    /// slots.
+    /// Hands the release to `send`, with the end of the permit's lease if that is known. For an unanswered call on a cluster
+    /// before 0.5.0, it sends a report instead, to keep the slots.
     fn detach_with(self, send: impl FnOnce(Client, v1::ReleasePermitRequest, Option<Expiry>)) {
         let Some(grant) = self.grant else { return send(self.client, self.request, None) };
         grant.disarm();

@@ -2,6 +2,9 @@
 //!
 //! A refusal throttles a call (HTTP 429), and a rejection declares its API key invalid. A denial comes from Tollgate, not
 //! the vendor.
+//!
+//! A [`Step`] is a command in the log, with its result. A request can name an operation and an endpoint. If it names both,
+//! [`action`] chooses the operation, and [`GrantedCall::endpoint`] the endpoint.
 
 use std::collections::BTreeMap;
 
@@ -136,10 +139,11 @@ impl<'a> GrantedCall<'a> {
     /// The call's endpoint, or else its operation.
     ///
     /// `is_release` says whether the response came in a release or in a report. A report names the endpoint itself. A release
-    /// relies on the permit, which stores no endpoint before `REFUSALS_PAUSE_ENDPOINT_FIRST`.
+    /// relies on the permit, which stores no endpoint before log version 4 (`REFUSALS_PAUSE_ENDPOINT_FIRST`).
     pub fn endpoint(&self, is_release: bool) -> &'a Label {
-        let is_unknown = is_release && self.step.log_version < LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST;
-        if is_unknown || self.acquire.endpoint.is_empty() {
+        let is_endpoint_lost =
+            is_release && self.step.log_version < LogVersion::REFUSALS_PAUSE_ENDPOINT_FIRST;
+        if is_endpoint_lost || self.acquire.endpoint.is_empty() {
             &self.acquire.operation
         } else {
             &self.acquire.endpoint
@@ -168,7 +172,8 @@ impl<'a> Response<'a> {
     /// The call's operation, or else its endpoint. A permit from before log version 4 has no endpoint, but a report names it again.
     pub fn action(&self) -> &'a Label {
         let is_report = matches!(self.step.command, Command::Report(_));
-        action(self.call.acquire, if is_report { self.step.log_version } else { self.call.step.log_version })
+        let log_version = if is_report { self.step.log_version } else { self.call.step.log_version };
+        action(self.call.acquire, log_version)
     }
 
     pub fn at(&self) -> ClusterTime {

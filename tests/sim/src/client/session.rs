@@ -1,4 +1,6 @@
 //! Workers with a session. They send heartbeats, and at random times they stop the heartbeats, freeze or die.
+//!
+//! A session identifies one run of a worker's process. `Client::process` is `None` for a client without a session.
 
 use tollgate_limiter::{Nanos, SessionId};
 use tollgate_replica::{
@@ -59,7 +61,7 @@ impl Client {
         self.schedule_worker_fault(at);
     }
 
-    /// The id of the next request. The checkers read the session from it.
+    /// The id of the next request. The checkers read the session from it. `None` if the client has no session.
     ///
     /// A few ids begin with `plain-`. Their permits are not tied to one vendor call, and keep their slots if the worker
     /// falls silent.

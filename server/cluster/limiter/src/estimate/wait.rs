@@ -2,6 +2,9 @@
 //!
 //! This is part of estimating a job's duration (`simulation.rs`). A *group* is a number of identical vendor calls. They are
 //! granted in batches, called *chunks*, and each chunk is simulated as one permit request.
+//!
+//! A chunk needs room in two places. `scaled_limiter` has the rate limits, scaled up so that a chunk fits at the same sustained
+//! rate. Each of the `pools` has the slots of one concurrency limit.
 
 use super::{
     call_group::{Bottleneck, CallGroup, Impossible},
@@ -23,6 +26,10 @@ const TOLERATED_DELAY_DIVISOR: u64 = 500;
 pub(super) struct Wait {
     pub span: Nanos,
     pub bottleneck: Option<Bottleneck>,
+}
+
+impl Wait {
+    const NONE: Wait = Wait { span: Nanos::ZERO, bottleneck: None };
 }
 
 impl Simulation<'_> {
@@ -92,7 +99,7 @@ impl Simulation<'_> {
         let acquire = Command::from(group.as_one_request(calls));
         let slots = group.slots_for(calls);
         let mut total = Nanos::ZERO;
-        let mut longest = Wait { span: Nanos::ZERO, bottleneck: None };
+        let mut longest = Wait::NONE;
         // Advance by the longest wait, then check again: a limit that had room before the wait may have none after it.
         for _ in 0..ROUNDS_MAX {
             let round_wait = self.longest_wait_at(self.now.after(total), &acquire, slots, group)?;
@@ -151,7 +158,7 @@ impl Simulation<'_> {
                 None => Err(self.explain_endless_denial(&denial)),
             },
             Some(Err(rejection)) => Err(Impossible { limit: None, problem: rejection.to_string() }),
-            _ => Ok(Wait { span: Nanos::ZERO, bottleneck: None }),
+            _ => Ok(Wait::NONE),
         }
     }
 

@@ -50,7 +50,7 @@ impl Peer {
         Peer { shared, threads, installing: Semaphore::new(1) }
     }
 
-    /// Runs the handshake checks, and returns the calling node's id.
+    /// Runs the handshake, which checks who the caller says it is, and which node it means to reach. Returns the caller's id.
     fn admit_caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = read_introduction(request.metadata())?;
         let addressee = read_addressee(request.metadata())?;
@@ -101,6 +101,7 @@ impl PeerService for Peer {
             let _connection_guard = connection_guard;
             let is_accepted = || shared.accepts_messages_from(from);
             let own_id = shared.identity.node;
+            // `echoes` keeps the peer's clock reading, which this node sends back so that the peer can compare clocks.
             let conversation =
                 converse::receive(inbound, from, own_id, &shared.replica, &shared.echoes, is_accepted);
             match shared.closed.run_until_cancelled(conversation).await {
@@ -154,6 +155,7 @@ impl PeerService for Peer {
         Ok(self.response_with_identity(SnapshotReceipt {}))
     }
 
+    /// Answers a new node that wants to find or join the cluster. It is no member yet, so there is no handshake.
     async fn discover(
         &self,
         request: Request<DiscoverRequest>,

@@ -37,6 +37,7 @@ impl<C> InFlight<'_, C> {
     }
 
     /// Returns a copy of the resource with its in-flight commands applied, or `None` if no commands are in flight.
+    /// Unlike `copy_if_predictable`, it relies on the caller to check `may_grant`.
     pub fn copy_if_busy(&self, resource: &ResourceName) -> Option<Limiter> {
         if self.has_nothing_in_flight(resource) { None } else { self.dry_run(resource) }
     }
@@ -67,14 +68,15 @@ impl<C> InFlight<'_, C> {
             let (acquire, alternative) = match command {
                 // Alternative 0 is the request's own resource.
                 Command::Acquire(acquire) => (acquire, 0),
+                // The leader has already chosen among this request's resources.
                 Command::AcquireFrom { acquire, alternative } => (acquire, *alternative),
-                // Any other indexed command ends a permit, by releasing it or giving it back.
+                // Anything else that `commands` returns ends a permit, by releasing it or giving it back.
                 ending => {
                     copy.dry_run_release(stamp, ending, self.limiter);
                     continue;
                 }
             };
-            // A request is indexed under every resource that it names, but debits only the chosen one.
+            // `commands` returns a request for every resource that it names, but the request debits only the chosen one.
             if acquire.choice(alternative).is_some_and(|choice| choice.resource == *resource) {
                 // Ignore a denial or error in this dry run: the request will get the same result when its log entry is applied.
                 let _ = copy.dry_run_acquire(stamp, acquire, alternative);

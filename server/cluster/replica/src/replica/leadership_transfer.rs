@@ -36,6 +36,9 @@ const TRANSFER_TIMEOUT_TICKS: u64 = DRAIN_TICKS + ELECTION_TICKS as u64 + 2;
 /// when free space hovers around the reserve, or when the chosen successor cannot win.
 const DISK_TRANSFER_INTERVAL_TICKS: u64 = 10 * ELECTION_TICKS as u64;
 
+/// The target with which an operator lets the leader choose its successor.
+const ANY_VOTER: NodeId = 0;
+
 /// A leadership transfer in progress.
 pub(super) struct LeadershipTransfer<C> {
     reason: TransferReason<C>,
@@ -59,10 +62,10 @@ enum TransferReason<C> {
 }
 
 impl<C> Replica<C> {
-    /// Transfers leadership to the voter `to`, or to the most suitable voter if `to` is 0.
+    /// Transfers leadership to the voter `to`, or to the most suitable voter if `to` is [`ANY_VOTER`].
     pub(super) fn transfer_leadership(&mut self, to: NodeId, caller: C) {
         let target = match to {
-            0 => self.best_voter().ok_or(MemberRefusal::LastVoter(self.config.id)),
+            ANY_VOTER => self.best_voter().ok_or(MemberRefusal::LastVoter(self.config.id)),
             id if !self.machine.members().by_id.contains_key(&id) => Err(MemberRefusal::NotFound(id)),
             id if !self.machine.voters().contains(&id) => Err(MemberRefusal::NotAVoter(id)),
             id => Ok(id),
@@ -90,6 +93,7 @@ impl<C> Replica<C> {
     /// Transfers leadership if this leader is low on disk space, because it then rejects all writes. It stays leader while no
     /// other voter has space, because an election would not help.
     pub(super) fn transfer_if_disk_is_low(&mut self) {
+        // A leader is established once it has applied the first entry of its term.
         let is_established = self.leadership.as_ref().is_some_and(|leadership| leadership.is_established);
         if self.disk_is_low
             && is_established
@@ -104,13 +108,17 @@ impl<C> Replica<C> {
     /// If this leader's disk is [much slower](super::slow_disk) than the other voters' disks, transfers leadership to one of
     /// those voters. Called on every tick.
     pub(super) fn transfer_if_disk_is_slow(&mut self, now: Nanos) {
+        if self.leadership.is_none() {
+            return;
+        }
+        let late_write = self.disk_lag.tick(now);
+        let Some(LateWrite { pending_for, quorum_latency }) = late_write else { return };
+
         let raft = &self.node.raft;
         let keeps_up = |id: &NodeId| {
             raft.prs().get(*id).is_some_and(|progress| progress.matched >= raft.raft_log.committed)
         };
-        if self.leadership.is_some()
-            && let Some(LateWrite { pending_for, quorum_latency }) = self.disk_lag.tick(now)
-            && let Some(to) = self.best_voter_with_disk_space().filter(keeps_up)
+        if let Some(to) = self.best_voter_with_disk_space().filter(keeps_up)
             && self.may_begin_disk_transfer()
         {
             self.begin_disk_transfer(to);

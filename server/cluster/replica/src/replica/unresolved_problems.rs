@@ -26,6 +26,7 @@ pub(super) struct UnresolvedProblems {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Upstream,
+    /// The store with this id.
     Store(u64),
 }
 
@@ -87,6 +88,7 @@ impl UnresolvedProblems {
     }
 
     /// Returns one report for each problem that was last reported at least `silence` ago.
+    /// Its `period` is the time since then. `stays` is false, which means that the proxy is not expected to be running.
     pub fn reports(&self, silence: Nanos, now: Nanos) -> Vec<ProxyReport> {
         let mut reports = Vec::new();
         for entry in self.entries.values() {
@@ -117,6 +119,7 @@ pub(super) fn problems_in(report: &ProxyReport) -> Vec<ProxyUpstream> {
 
 /// Returns a copy of the upstream with only its failure details, or `None` if the upstream is healthy.
 fn upstream_problem(upstream: &ProxyUpstream) -> Option<ProxyUpstream> {
+    // This flag means that calls have failed and none has succeeded since. It keeps the alert open.
     let awaits_success =
         upstream.awaits_success || !upstream.problem.is_empty() || !upstream.cause.is_empty();
     let has_problem = awaits_success || upstream.is_config_rejected || upstream.failing_tenant_count > 0;

@@ -43,6 +43,7 @@ const READ_BYTES: u64 = 128 << 10;
 /// files.
 pub(super) const FILE_BYTES_MIN: u64 = 512 << 10;
 
+/// An upload in a temporary file. One task writes it, and each try of the call reads it from the start.
 #[derive(Clone)]
 pub struct Spool {
     file: Arc<File>,
@@ -71,6 +72,7 @@ pub fn create_file(directory: &Path) -> io::Result<File> {
 
 impl Spool {
     /// Starts to copy the request body into `file`, after `delay` or as soon as the body is to be sent to the vendor.
+    /// The delay holds back `100 Continue`, so that a caller need not upload the body of a call that is rejected immediately.
     pub fn start(body: Buffered, file: File, mut space: Reservation, delay: Duration) -> Spool {
         let file = Arc::new(file);
         let is_wanted = Arc::new(Notify::new());

@@ -2,6 +2,8 @@
 //!
 //! The list has the tenants with secrets, the tenants whose last change the store has lost, and the tenants whose secrets are
 //! gone although their OAuth grant (authorization) is still stored.
+//!
+//! In a [`TenantSnapshot`], `found` has the tenants with secrets, and `records` has the stored state of each grant.
 
 use std::collections::BTreeMap;
 
@@ -79,6 +81,7 @@ fn stored_status(snapshot: &TenantSnapshot, found: &FoundTenant) -> TenantStatus
     let state = match (&problem, refreshed_at) {
         (Some(_), _) => TenantState::Failing,
         (None, Some(_)) => TenantState::Working,
+        // The secrets need no refresh, or none has been tried yet.
         (None, None) => TenantState::Ready,
     };
     TenantStatus {

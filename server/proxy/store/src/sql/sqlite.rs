@@ -97,7 +97,9 @@ impl Sqlite {
 
 impl Database for Sqlite {
     fn begin(&mut self) -> Result<Millis> {
-        self.execute("BEGIN IMMEDIATE", Vec::new()).map(|()| wall_time())
+        self.execute("BEGIN IMMEDIATE", Vec::new())?;
+        // The result is the time on the database's clock, which for SQLite is this machine's clock.
+        Ok(wall_time())
     }
 
     fn commit(&mut self) -> Result<()> {
@@ -120,6 +122,7 @@ impl Database for Sqlite {
         Ok(results)
     }
 
+    /// Changes the schema. It is shared with PostgreSQL, so it has the placeholder `SERIAL_KEY` for an integer primary key.
     fn define(&mut self, sql: &str) -> Result<()> {
         Ok(self.connection.execute_batch(&sql.replace("SERIAL_KEY", "INTEGER PRIMARY KEY"))?)
     }

@@ -1,6 +1,6 @@
 //! The reaction to refusals under log version 4, which nodes need to replay its entries. `pacer` has replaced it.
 //!
-//! A single refusal is treated as noise. A cluster of refusals, as detected by `load.rs`, starts these steps:
+//! A single refusal is treated as noise. Several close together (a *cluster*, see `load.rs`) start these steps:
 //!
 //! 1. **Pause** for as long as the vendor asks, or else for a second. If the vendor also refuses the first call after the pause,
 //!    its window is still full, and the pause doubles.
@@ -193,8 +193,12 @@ impl Backoff {
     }
 }
 
+// A `Condition` is the health record of a key or a resource. Its `load` counts recent calls and refusals, and its `pace` enforces
+// the level and the rise. The setting `pace_recovery` caps the duration of each.
 impl Condition {
     /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces it.
+    ///
+    /// `last_granted` is the newest permit. It is saved in `lowered_after`, to recognise the calls that were already in flight.
     pub fn back_off_as_in_version_4(
         &mut self,
         rates: Rates,
@@ -237,6 +241,7 @@ impl Condition {
         let pause = match refusal.wait {
             RefusalWait::Stated(wait) => wait,
             RefusalWait::Unstated => backoff.pause.min(rates.rules.longest_wait),
+            // The limit that the vendor named is already blocked.
             RefusalWait::ByLimit => Nanos::ZERO,
         };
         (backoff.paused_until, backoff.probe, backoff.refusals) = (now + pause, None, None);
@@ -256,6 +261,7 @@ impl Condition {
             pause: PAUSE_MIN,
             paused_until: now + PAUSE_MIN,
             probe: None,
+            // `set_pace` computes `level` and `level_ends`.
             level: 0,
             cause,
             confirmations: 0,
@@ -285,7 +291,7 @@ impl Condition {
     /// Decides whether the refusal that was just counted starts a backoff. If so, returns the cause, and the time from which to
     /// measure the rate that the vendor accepted.
     fn weigh_refusal(&mut self, rates: Rates, now: ClusterTime) -> Option<(Cause, ClusterTime)> {
-        let (cluster, is_quiet) = (self.load.cluster_since(now), !self.load.is_noisy(now));
+        let (cluster, is_noise_free) = (self.load.cluster_since(now), !self.load.is_noisy(now));
         let pace = self.pace.as_mut().filter(|pace| !pace.is_over(now));
         let Some((last, pace)) = self.backoff.as_mut().zip(pace) else {
             // No slowdown is in force, so only a cluster of refusals starts one.
@@ -294,7 +300,7 @@ impl Condition {
         if now >= last.level_ends {
             // During the rise one refusal is enough, unless the vendor also refuses calls at random.
             let is_rising = now.since(last.level_ends) <= last.rise_duration(rates);
-            return match is_rising && (is_quiet || cluster.is_some()) {
+            return match is_rising && (is_noise_free || cluster.is_some()) {
                 true => Some((Cause::Rise { from: last.level }, last.level_ends)),
                 false => Some((Cause::Cluster, cluster?)),
             };
@@ -303,8 +309,8 @@ impl Condition {
         let Refusals { since, count, calls } = last.note_refusal(now);
         let is_thin = count >= SEVERAL && calls / count >= *CALLS_PER_THIN_REFUSAL.start();
         let since =
-            if is_quiet { Some(since).filter(|_| is_thin || count >= DENSE_REFUSALS) } else { cluster }?;
-        last.thin_levels = if is_thin && is_quiet { last.thin_levels + 1 } else { 0 };
+            if is_noise_free { Some(since).filter(|_| is_thin || count >= DENSE_REFUSALS) } else { cluster }?;
+        last.thin_levels = if is_thin && is_noise_free { last.thin_levels + 1 } else { 0 };
         if last.thin_levels < THIN_LEVELS_MAX {
             return Some((Cause::LevelTooHigh { ends: last.level_ends }, since));
         }
@@ -327,6 +333,7 @@ impl Condition {
             backoff.level = self.compute_level(&backoff, rates, now);
         }
         let level = backoff.level.max(1);
+        // The rise ends at the rate that the limits allow, but at least a quarter above the level.
         let full = rates.by_limits.unwrap_or_default().max(level.saturating_add(level.div_ceil(4)));
         let first_level_nanos =
             u128::from(LEVEL_COST.0) * u128::from(full) / u128::from((full - level).max(1));
@@ -343,6 +350,7 @@ impl Condition {
         self.backoff = Some(backoff);
     }
 
+    /// The reduced rate for `backoff`. It is at least `pace_floor_percent` of the rate that the limits allow.
     fn compute_level(&self, backoff: &Backoff, rates: Rates, now: ClusterTime) -> u64 {
         let accepted = match backoff.measured_since {
             Some(since) => self.load.mean_rate(since, backoff.began),

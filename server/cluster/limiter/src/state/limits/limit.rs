@@ -2,6 +2,9 @@
 //!
 //! A limit has one counter for the whole resource, or one for each key, consumer or subject. A `scope_value`, such as the
 //! name of a key, selects that counter. A *budget* gives some consumers a *share* of the limit, with counters of its own.
+//!
+//! The counters follow the *effective* definition. It equals the definition that the owner wrote, except for limits that are
+//! *tightened*: lowered to the amounts that the vendor reports.
 
 use minicbor::{Decode, Encode};
 
@@ -125,8 +128,8 @@ impl ResourceState {
         if limits.len() != self.limits.len() {
             return false;
         }
-        if let Some(defined) = &self.written_if_tightened
-            && !has_same_limits(defined, &self.effective)
+        if let Some(written) = &self.written_if_tightened
+            && !has_same_limits(written, &self.effective)
         {
             return false;
         }
@@ -197,11 +200,12 @@ impl ResourceState {
 }
 
 /// Whether both definitions describe the same resource, with limits of the same names, kinds and scopes.
-fn has_same_limits(defined: &Resource, effective: &Resource) -> bool {
-    if defined.name != effective.name || defined.limits.len() != effective.limits.len() {
+fn has_same_limits(written: &Resource, effective: &Resource) -> bool {
+    if written.name != effective.name || written.limits.len() != effective.limits.len() {
         return false;
     }
-    let mut pairs = defined.limits.iter().zip(&effective.limits);
+    let mut pairs = written.limits.iter().zip(&effective.limits);
+    // `field` is the name of a kind, so the amounts may differ.
     pairs.all(|(a, b)| a.name == b.name && a.kind.field() == b.kind.field() && a.scope == b.scope)
 }
 

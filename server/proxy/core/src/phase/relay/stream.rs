@@ -43,7 +43,7 @@ pub struct Stream {
     pub body: Buffered,
     /// The call's permit, if it must be held until the body ends.
     pub ticket: Option<Box<Ticket>>,
-    /// Reads the call's real cost from the body.
+    /// Reads the call's real cost from the body, and *findings* to report to the cluster, such as a refusal inside the body.
     pub meter: Option<Box<Meter>>,
     /// Points the links in the body to the proxy.
     pub rewriter: Option<Rewriter>,
@@ -61,12 +61,14 @@ impl Stream {
                 // A caller that hangs up is no failure of the vendor.
                 let has_caller_left = frames.is_closed();
                 let outcome = if is_complete || has_caller_left { Outcome::Ok } else { Outcome::Unknown };
+                let no_extra_details = std::convert::identity;
                 match self.meter {
                     Some(mut meter) => {
                         ticket.report_findings(meter.take_final_findings()).await;
-                        ticket.settle(outcome, meter.settle(is_complete), |release| release);
+                        // Like `end`, this releases the permit, but with the cost that the meter has read.
+                        ticket.settle(outcome, meter.settle(is_complete), no_extra_details);
                     }
-                    None => ticket.end(outcome, |release| release),
+                    None => ticket.end(outcome, no_extra_details),
                 }
             }
             if is_complete {
