@@ -1,8 +1,14 @@
 //! Reports the outcome of a call and releases its permit.
 //!
 //! The retry loop in `tries.rs` calls this after each try. A release ends the permit and carries the vendor's response. A report
-//! carries the response without ending the permit. The cluster replies to both with its interpretation (`Understood`), such as
-//! whether the vendor refused the call and whether to retry.
+//! carries the response without ending the permit. The cluster replies to both with an [`Understood`], which says whether to
+//! retry. Its field `verdict` classifies the response, for example by whether the vendor performed the call.
+//!
+//! [`release_after_try`] takes one of three paths:
+//!
+//! * Normally it sends a release, and a report only as a fallback ([`release_or_report`]).
+//! * If other callers must learn that the call's outcome is unknown, it sends both ([`report_then_release`]).
+//! * If the try is still running in the background, it sends only a report ([`report_pending_try`]).
 //!
 //! `Limiter` is the client's handle for making calls, not the cluster's state machine.
 
@@ -65,7 +71,7 @@ pub(super) fn report_pending_try(
     send_report(report)
 }
 
-/// Reports the vendor's response without releasing the permit, and returns the cluster's interpretation. `None` if there is
+/// Reports the vendor's response without releasing the permit, and returns the cluster's reply. `None` if there is
 /// nothing to report, or if the cluster did not respond in time.
 pub(super) async fn report_answer(
     limiter: &Limiter,
@@ -83,8 +89,8 @@ pub(super) async fn report_answer(
     spawn_and_wait(limiter, RELEASE_DEADLINE, reporting).await
 }
 
-/// Releases the permit after one try of a vendor call, and returns the cluster's interpretation of the vendor's response. Returns
-/// `None` if there is no interpretation, or if the cluster did not respond in time.
+/// Releases the permit after one try of a vendor call, and returns the cluster's reply. Returns
+/// `None` if the reply has no `Understood`, or if the cluster did not respond in time.
 ///
 /// `shared_result` is a result to share with other callers. The release continues if the caller stops waiting.
 pub(super) async fn release_after_try(
@@ -103,22 +109,28 @@ pub(super) async fn release_after_try(
         return spawn_and_wait(limiter, RELEASE_WAIT, reporting).await;
     }
 
-    let (mut release, report) = build_release_and_report(limiter, request, &permit, finished_try);
-
-    // Publish the shared result. For a call that must not be repeated, it may be the "outcome unknown" marker, which keeps other
-    // callers from making the call again.
-    if let Some(shared_result) = shared_result {
-        if shared_result.is_outcome_unknown() {
-            let is_4xx =
-                matches!(observation, Observation::Answered(answer) if (400..500).contains(&answer.status()));
-            let releasing = report_then_release(release, report, shared_result, is_4xx);
-            return spawn_and_wait(limiter, RELEASE_DEADLINE, releasing).await;
+    let (release, report) = build_release_and_report(limiter, request, &permit, finished_try);
+    match shared_result {
+        // The "outcome unknown" marker keeps other callers from repeating a call that must not be repeated.
+        Some(marker) if marker.is_outcome_unknown() => {
+            let releasing = report_then_release(release, report, marker, is_4xx(observation));
+            spawn_and_wait(limiter, RELEASE_DEADLINE, releasing).await
         }
-        release = release.result(shared_result.bytes).keep_result_for(shared_result.keep_for);
+        ordinary_result => {
+            let release = match ordinary_result {
+                Some(result) => with_shared_result(release, result),
+                None => release,
+            };
+            let needs_reply = may_be_refused(observation);
+            let max_wait = if needs_reply { RELEASE_DEADLINE } else { RELEASE_WAIT };
+            spawn_and_wait(limiter, max_wait, release_or_report(release, report, needs_reply)).await
+        }
     }
-    let needs_verdict = may_be_refused(observation);
-    let max_wait = if needs_verdict { RELEASE_DEADLINE } else { RELEASE_WAIT };
-    spawn_and_wait(limiter, max_wait, send_release(release, report, needs_verdict)).await
+}
+
+/// Makes the release publish `result` to other callers.
+fn with_shared_result(release: Release, result: ResultToShare) -> Release {
+    release.result(result.bytes).keep_result_for(result.keep_for)
 }
 
 /// Runs the future `reporting` in the background, and waits up to `max_wait` for its result. It keeps running after that.
@@ -128,13 +140,13 @@ async fn spawn_and_wait(
     reporting: impl Future<Output = Option<Understood>> + Send + 'static,
 ) -> Option<Understood> {
     match timeout(max_wait, limiter.client.in_background(reporting)).await {
-        Ok(Ok(interpretation)) => interpretation,
+        Ok(Ok(understood)) => understood,
         // The task was aborted, or is still running and logs its own failure.
         Ok(Err(_)) | Err(_) => None,
     }
 }
 
-/// Builds the permit's release, and a report of the same outcome. Normally only the release is sent, and the report is its fallback.
+/// Builds the permit's release, and a report of the same outcome. Sends neither.
 fn build_release_and_report(
     limiter: &Limiter,
     request: &AcquirePermitRequest,
@@ -179,11 +191,15 @@ fn build_report(
         .deadline(RELEASE_DEADLINE)
 }
 
+fn is_4xx(observation: &Observation) -> bool {
+    matches!(observation, Observation::Answered(answer) if (400..500).contains(&answer.status()))
+}
+
 fn is_valid_status(status: u16) -> bool {
     (100..=599).contains(&status)
 }
 
-/// Reports the call's failure, and then releases the permit in a separate request that publishes the shared result. One request
+/// Reports the call's failure, and then releases the permit in a separate request that publishes `unknown_marker`. One request
 /// cannot do both: if a release reports a vendor failure, the cluster does not pass its result to other callers.
 ///
 /// If the vendor has not performed the call, nothing is published, so that the next caller can make it. The cluster's verdict on
@@ -191,30 +207,26 @@ fn is_valid_status(status: u16) -> bool {
 async fn report_then_release(
     mut release: Release,
     report: Option<Report>,
-    shared_result: ResultToShare,
+    unknown_marker: ResultToShare,
     is_4xx: bool,
 ) -> Option<Understood> {
-    let interpretation = match report {
+    let understood = match report {
         Some(report) => send_report(report).await,
         None => None,
     };
 
-    let verdict = interpretation.as_ref().and_then(|interpretation| interpretation.verdict);
+    let verdict = understood.as_ref().and_then(|understood| understood.verdict);
     let may_be_performed = match verdict {
         Some(verdict) => verdict.performed() != Performed::No,
         None => !is_4xx,
     };
     // Release as `ClientError` and without the vendor's response, so that the cluster does not discard the result.
     if may_be_performed {
-        release = release
-            .result(shared_result.bytes)
-            .keep_result_for(shared_result.keep_for)
-            .without_answer()
-            .outcome(Outcome::ClientError);
+        release = with_shared_result(release, unknown_marker).without_answer().outcome(Outcome::ClientError);
     }
 
     match release.try_send().await {
-        Ok(_) => interpretation,
+        Ok(_) => understood,
         Err(error) => warn_unreported(error),
     }
 }
@@ -225,17 +237,21 @@ fn may_be_refused(observation: &Observation) -> bool {
     matches!(observation, Observation::Answered(answer) if !answer.is_plain_success())
 }
 
-/// Sends the release, and returns the cluster's interpretation of the vendor's response. `report` carries the same feedback
+/// Sends the release, and returns the cluster's reply. `report` carries the same feedback
 /// without releasing anything, and is sent as a fallback in two cases:
 ///
 /// * The call took so long that the cluster has forgotten the permit. Only a report can then tell it that the vendor hangs.
-/// * The response to the release was lost, and the vendor may have refused the call (`needs_verdict`). The report fetches the
-///   lost interpretation. The server recognises the permit id, so it does not count the failure twice.
-async fn send_release(release: Release, report: Option<Report>, needs_verdict: bool) -> Option<Understood> {
+/// * The response to the release was lost, and the vendor may have refused the call (`needs_reply`). The report fetches the
+///   lost reply. The server recognises the permit id, so it does not count the failure twice.
+async fn release_or_report(
+    release: Release,
+    report: Option<Report>,
+    needs_reply: bool,
+) -> Option<Understood> {
     match (release.try_send().await, report) {
         // The permit had already ended, probably through an earlier try of this release.
-        (Ok(Released { ended_before: true, .. }), Some(report)) if needs_verdict => send_report(report).await,
-        (Ok(Released { understood: interpretation, .. }), _) => interpretation,
+        (Ok(Released { ended_before: true, .. }), Some(report)) if needs_reply => send_report(report).await,
+        (Ok(Released { understood, .. }), _) => understood,
         (Err(Error::PermitEnded { .. }), Some(report)) => send_report(report).await,
         (Err(error), _) => warn_unreported(error),
     }
@@ -244,7 +260,7 @@ async fn send_release(release: Release, report: Option<Report>, needs_verdict: b
 /// Sends a report, and logs a warning if that fails.
 async fn send_report(report: Report) -> Option<Understood> {
     match report.await {
-        Ok(interpretation) => Some(interpretation),
+        Ok(understood) => Some(understood),
         Err(error) => warn_unreported(error),
     }
 }

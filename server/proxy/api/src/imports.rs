@@ -114,6 +114,9 @@ pub struct QuotaUse {
 }
 
 /// The proxy's answer about one call that was handed over.
+///
+/// A real run sets only `id`, `state` and `earlier`. The other fields are the findings of a dry run, from which the command
+/// decides which calls to send.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Answer {
     /// The id of the stored call. `None` if a dry run has found no earlier call.
@@ -125,26 +128,32 @@ pub struct Answer {
     /// `None` unless the idempotency key belongs to an earlier call.
     #[serde(flatten)]
     pub earlier: Option<EarlierCall>,
-    /// In a dry run, the call's resource.
+
+    // Dry run only: how the proxy would treat the new call.
+    /// The call's resource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
-    /// In a dry run, the most calls in a batch, if the call would be merged.
+    /// The most calls in a batch, if the call would be merged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub batch_size: Option<u64>,
-    /// In a dry run, the call's effect at the vendor.
+    /// The call's effect at the vendor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kind: Option<CallKind>,
-    /// In a dry run, whether the earlier call belongs to a chain.
+
+    // Dry run only: the stored calls that affect the new call.
+    /// Whether the earlier call belongs to a chain, so that the proxy knows which writes came after it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ordered: bool,
-    /// In a dry run, the id of the next call in the earlier call's chain that has an idempotency key and has not failed.
+    /// The id of the write after the earlier call in its chain, which may overwrite that call's data. Failed calls and calls
+    /// without an idempotency key do not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub followed_by: Option<String>,
-    /// In a dry run, whether the earlier call was superseded.
+    /// Whether the earlier call was superseded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub superseded: bool,
-    /// In a dry run, a call that is paused because of its credential, and for which this call would wait. It is the earlier call,
-    /// or a call before it in its chain that has the same consumer.
+    /// The id of a stored call that would hold up the new call, because its queue is paused for a credential that does not work.
+    /// The command cancels it before sending the new call. It is either the earlier call, or a call of the same consumer that is
+    /// ahead in the chain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stuck: Option<String>,
 }

@@ -1,8 +1,11 @@
 //! Merges deferred calls into one request to a vendor's batch endpoint, sends it, and stores the next state of each call.
 //!
-//! The calls of a batch are its *members*, and each has an [`Attempt`], the store's handle for changing its state. If the batch
-//! fails as a whole, all members go back to their *line* (their queue). Otherwise the response is split, and each member gets its
-//! own part. A member that the response does not mention is *unaccounted*.
+//! The calls of a batch are its *members*. If the batch fails as a whole, all members go back to their *line* (their queue).
+//! Otherwise the response is split, and each member gets its own part. A member that the response does not mention is
+//! *unaccounted*.
+//!
+//! An *attempt* is one try to send a call. The type [`Attempt`] is the store's handle for changing a member's state during that
+//! try, whereas [`BatchAttempt`] only describes how the vendor responded to the whole batch.
 //!
 //! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which tells the line how
 //! to continue. A *pause* stops the line for some time, and a *hold* stops it until an operator resumes it.
@@ -123,7 +126,7 @@ async fn put_back(replayer: &Replayer, members: Vec<&mut Attempt>, delay: Durati
     join_all(steps).await;
 }
 
-/// Stores the next state of each call of a batch that was sent.
+/// Stores the next state of each call of a batch that was sent, and returns how the line continues.
 async fn store_results(
     replayer: &Replayer,
     mut members: Vec<&mut Attempt>,
@@ -134,40 +137,58 @@ async fn store_results(
     let classified = sent.classified();
     let verdict = classified.judgement.verdict;
     let pause = replayer.retry_policy().pause_after_attempt(&classified);
-    let batch_attempt = BatchAttempt {
+    // The attempts of the first member stand for those of the batch.
+    let earlier_attempts = replayer.call.attempts;
+    let batch_result = BatchAttempt {
         verdict,
         is_success: sent.is_success(),
-        earlier_attempts: replayer.call.attempts,
+        earlier_attempts,
         calls: members.len(),
         is_rejected: classified.answer.is_ok_and(|status| batch.is_rejected_with(status)),
     };
-    match batch_attempt.consequence() {
+    match batch_result.consequence() {
+        // A rate limit has refused the batch.
         BatchConsequence::RetrySoon => {
-            let delay = classified.short_backoff(replayer.call.attempts as u32);
+            let delay = classified.short_backoff(earlier_attempts as u32);
             sent.discard();
             put_back(replayer, members, delay).await;
-            return Progress::Retry(delay);
+            Progress::Retry(delay)
         }
+        // The vendor or the credential has failed, so other calls would probably fail too. The line tests that with a few single
+        // calls (probes), and takes the pause if they fail.
         BatchConsequence::NotPerformed { send_unbatched } => {
             sent.log_and_finish();
             if send_unbatched {
                 exclude_from_batches(&mut members);
             }
             put_back(replayer, members, Duration::ZERO).await;
-            return Progress::NeedsProbes(pause);
+            Progress::NeedsProbes(pause)
         }
+        // The vendor has rejected some records without saying which. Smaller batches narrow them down. No call has finished,
+        // but the vendor works, so the line counts as having advanced.
         BatchConsequence::Halve => {
             sent.log_and_finish();
             halve(&mut members);
             put_back(replayer, members, Duration::ZERO).await;
-            return Progress::Advanced;
+            Progress::Advanced
         }
-        BatchConsequence::SplitResponse => {}
+        BatchConsequence::SplitResponse => {
+            let parts = split_response(batch, &sent, members.len());
+            let progress = stop_line_if_unaccounted(replayer, &batch_result, &parts, pause).await;
+            store_parts(replayer, members, parts, sent, sent_at).await;
+            progress
+        }
     }
+}
 
-    let parts = split_response(batch, &sent, members.len());
-    let progress = stop_line_if_unaccounted(replayer, &batch_attempt, &parts, pause).await;
-
+/// Finishes the request, and stores each member's next state. `parts[i]` belongs to `members[i]`.
+async fn store_parts(
+    replayer: &Replayer,
+    members: Vec<&mut Attempt>,
+    parts: Vec<Part>,
+    sent: SentRequest<'_>,
+    sent_at: Option<Instant>,
+) {
     let has_success = parts.iter().any(|part| matches!(part, Part::Done(..)));
     if has_success && let Some(sent_at) = sent_at {
         replayer.history.lock().record_success(sent_at, replayer.deferred.store.now());
@@ -177,18 +198,17 @@ async fn store_results(
     let steps =
         members.into_iter().zip(parts).map(|(member, part)| store_part(replayer, member, part, &unknown));
     join_all(steps).await;
-    progress
 }
 
 /// Holds or pauses the line if the response omits too many calls. Returns the message for the line.
 async fn stop_line_if_unaccounted(
     replayer: &Replayer,
-    batch_attempt: &BatchAttempt,
+    batch_result: &BatchAttempt,
     parts: &[Part],
     pause: Pause,
 ) -> Progress {
     let unaccounted = parts.iter().filter(|part| **part == Part::Unaccounted).count();
-    match batch_attempt.after_split(unaccounted) {
+    match batch_result.after_split(unaccounted) {
         AfterSplit::Continue => Progress::Advanced,
         AfterSplit::HoldLine => {
             hold_line(replayer, unaccounted).await;

@@ -1,7 +1,11 @@
 //! Checks and writes the steps that begin and end attempts to send deferred calls.
 //!
-//! A step is skipped if another task has taken its call in the meantime. [`record`] finds that out by reading the call's row.
-//! [`record_optimistically`] predicts the row instead, and lets PostgreSQL fail the transaction if the prediction is wrong.
+//! A step is skipped if another task has taken its call in the meantime. There are two ways to check that, and both then write
+//! through `Step::apply`:
+//!
+//! * [`record`] reads the call's row. This works for every step and database.
+//! * [`record_optimistically`] predicts the row, which saves a round trip. With PostgreSQL, the writer tries it first if the steps
+//!   [`are_predictable`]. A wrong prediction fails the transaction, and the writer falls back to [`record`].
 //!
 //! No attempt begins while the call's *line* (its queue) is *held* for an operator. A *chain* is a sequence of writes that must
 //! be sent in order. In the SQL, state 1 is `sending` and state 2 is `blocked` (waiting for another write of its chain).
@@ -16,11 +20,13 @@ use crate::{
     sql::values,
 };
 
-/// The stored values for an absent task, batch, chain and sending proxy.
+/// The stored values for an absent task, batch and chain.
 const NO_TASK: i64 = 0;
 const NO_BATCH: i64 = 0;
 const NO_CHAIN: i64 = 0;
-const NO_SENDER: i64 = 0;
+
+/// The `sender` of a call that is not being sent, and that the vendor has certainly not performed.
+const NOT_PERFORMED: i64 = 0;
 
 /// One change that an [`Attempt`](crate::Attempt) asks the writer to commit, with a copy of the attempt's fields.
 #[derive(Clone)]
@@ -156,10 +162,11 @@ pub(crate) fn record_optimistically(change: &mut Change<'_>, steps: Vec<Step>) -
 
 /// Makes the transaction fail unless each step's call is stored as `calls` predicts, and the step is allowed.
 fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) {
-    // The query finds a row only if:
-    // * the call is as expected, and is neither cancelled nor overtaking another call (a negative `due_at`);
-    // * it is being sent already, or else its line is not held and the store has room;
-    // * the chain that the step should empty ($11, or 0 for none) has no blocked call.
+    // Each of the query's conditions stands in for a read:
+    // * $1 to $8: the call is stored as predicted, and is not cancelled.
+    // * `due_at >= 0`: the call is not overtaking an earlier write of its chain. The store marks that with a negative `due_at`.
+    // * $9 and $10: unless the call is `sending` already, its line is not held, and its team and the store have room.
+    // * $11: the chain that the step should empty, if any, has no blocked call.
     // `BETWEEN 2 AND 2` instead of `= 2` makes PostgreSQL use the right index.
     let unchanged = "SELECT 1 FROM tollgate_calls AS own JOIN tollgate_lines ON id = line JOIN tollgate_teams USING (team)
         WHERE seq = $1 AND nonce = $2 AND state = $3 AND attempt = $4 AND task = $5 AND result_bytes = $6 AND batch = $7
@@ -171,16 +178,20 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
     let mut runs = Vec::new();
     for (step, call) in steps.iter().zip(calls) {
         runs.push(values![
+            // $1 and $2: the call's id.
             call.id.seq,
             call.id.nonce,
+            // $3 to $8: its predicted columns.
             call.state as i64,
             call.attempt,
             call.task,
             call.result_bytes,
             call.batch,
             call.callback as i64,
+            // $9 and $10: the size limits.
             team_bytes_max,
             total_bytes_max,
+            // $11: the chain.
             step.emptied_chain().unwrap_or(NO_CHAIN),
         ]);
     }
@@ -247,20 +258,27 @@ impl Step {
             change.count_request(call.line);
         }
         let batch = self.batch.unwrap_or(NO_BATCH);
-        // After an attempt, the call keeps a `sender` only if the vendor may have performed it.
-        let sender = if self.may_have_been_performed { change.shared.proxy } else { NO_SENDER };
+        // While a call is `sending`, the column `sender` names its proxy. In other states the column is a flag, and any proxy's id
+        // means that the vendor may have performed the call.
+        let this_proxy = change.shared.proxy;
+        let performed_flag = if self.may_have_been_performed { this_proxy } else { NOT_PERFORMED };
         // The row without an attempt under way. Each action below starts from it.
-        let ended =
-            CallRow { tries: self.tries, sender, task: NO_TASK, batch, is_cancelled: false, ..call.clone() };
+        let ended = CallRow {
+            tries: self.tries,
+            sender: performed_flag,
+            task: NO_TASK,
+            batch,
+            is_cancelled: false,
+            ..call.clone()
+        };
         match self.action {
             // An operator has cancelled the call during the attempt, so it must not wait again.
             Action::PutBack { .. } | Action::StepAside { .. } if call.is_cancelled => change.cancel(call)?,
             Action::Begin => {
                 let attempt = self.last_ended + 1;
-                let sender = change.shared.proxy;
                 change.save(
                     call,
-                    CallRow { state: State::Sending, attempt, sender, task: self.task, ..ended },
+                    CallRow { state: State::Sending, attempt, sender: this_proxy, task: self.task, ..ended },
                 )?;
             }
             Action::PutBack { delay } => {

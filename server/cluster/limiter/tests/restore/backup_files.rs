@@ -16,7 +16,8 @@ fn a_backup_from_a_recreated_cluster_is_not_mistaken_for_a_newer_backup_of_the_o
     let earlier = backup_header(&old, first_founding());
     let older_release_header = backup_header(&old, None);
 
-    // Let both clusters go on working after those backups.
+    // Both backups date from second 0. By second 100, the recreated cluster has higher totals than they do, so that only its
+    // age gives it away.
     old.at_second(100).acquire("slots").unwrap_err();
     for resource in ["a", "b", "c"] {
         recreated
@@ -26,16 +27,19 @@ fn a_backup_from_a_recreated_cluster_is_not_mistaken_for_a_newer_backup_of_the_o
         recreated.at_second(100).acquire(resource).unwrap();
     }
 
-    // Only a later backup of the same cluster continues an earlier backup.
+    // If the earlier backup has a founding, a later backup continues it only if it has the same founding.
     assert!(backup_header(&old, first_founding()).continues(&earlier));
-    assert!(backup_header(&old, first_founding()).continues(&older_release_header));
     assert!(!backup_header(&old, second_founding()).continues(&earlier));
     assert!(!backup_header(&old, None).continues(&earlier));
-    assert!(!backup_header(&recreated, second_founding()).continues(&older_release_header));
-    assert!(!backup_header(&recreated, None).continues(&older_release_header));
 
-    // After a restore, the new cluster has the counters and the cluster time of the old one, but a founding of its own.
+    // Otherwise the later backup's cluster must have existed at second 0. A founding at second 50 rules that out, even with the
+    // totals and the cluster time of the old cluster.
+    assert!(backup_header(&old, first_founding()).continues(&older_release_header));
+    assert!(!backup_header(&recreated, second_founding()).continues(&older_release_header));
     assert!(!backup_header(&old, second_founding()).continues(&older_release_header));
+
+    // If neither backup has a founding, cluster time gives the age. It is less than the 100 s between the backups.
+    assert!(!backup_header(&recreated, None).continues(&older_release_header));
 }
 
 #[test]

@@ -4,6 +4,9 @@
 //! refresh token is used twice. So a proxy first locks the record, and then claims the refresh token in the cluster. The claim
 //! also stops proxies that do not share a store (the proxy's database).
 //!
+//! The *vault* locks and saves the records: in the store if proxies share it, and otherwise in files. It also keeps a copy of
+//! each record in memory (`last_seen`).
+//!
 //! A refresh token that is configured as *reusable* needs no claim, and no lock while the store is down.
 
 use std::time::Duration;
@@ -31,6 +34,13 @@ const TRIES_AT_SHUTDOWN: u32 = 15;
 /// How long to wait before trying again while another proxy has claimed the refresh token.
 const CLAIM_POLL: Duration = Duration::from_millis(250);
 
+/// How a refresh under the grant's lock has ended, unless it failed.
+enum LockedRefresh {
+    Done(AccessToken),
+    /// The vendor was not asked, because the proxy with this name is using the refresh token.
+    InUseBy(String),
+}
+
 impl Grant {
     /// Returns an access token to replace the token that expired or that the vendor has `rejected`. Uses a token that another
     /// proxy has stored if possible, and otherwise asks the vendor.
@@ -55,16 +65,13 @@ impl Grant {
                 return Err(endpoint.lasting_error("the tenant was removed"));
             }
 
-            // Another proxy may have refreshed the grant already. Use its token, unless that is due for a refresh too.
+            // Another proxy may have refreshed the grant already.
             let stored = match &mut locked {
                 Some(locked) => locked.record.take(),
                 None => context.vault.last_seen.get(&id),
             };
             let record = Record::of(stored, first_refresh_token, &self.owner);
-            if let Some(token) = self.stored_token(&record, rejected)
-                && record.failure.is_none()
-                && !endpoint.is_due(&token)
-            {
+            if let Some(token) = self.token_needing_no_refresh(&record, rejected) {
                 return Ok(RefreshOutcome::Token(token));
             }
 
@@ -73,27 +80,51 @@ impl Grant {
             if context.suspension_reason(trigger).is_some() {
                 return Ok(RefreshOutcome::Suspended);
             }
+
             let Some(locked) = locked else {
                 return self.refresh_without_store(record).await.map(RefreshOutcome::Token);
             };
-            // Save the unchanged record as a test, to detect a full or read-only disk before the refresh token is used up.
-            locked.save(&record).await.map_err(temporary_error)?;
-
-            let claim = self.claim_refresh_token(&record).await.map_err(temporary_error)?;
-            let began = clock::unix_seconds();
-            let issued = match claim {
-                Claim::Granted => endpoint.request(Some(&record.refresh_token)).await,
-                // A spent token is saved like a rejection by the vendor.
-                Claim::SpentBy(proxy) => endpoint.lasting_error(&spent_token_message(&proxy)).into(),
-                // The other proxy is still refreshing, so wait and start over.
-                Claim::InUseBy(proxy) => {
-                    drop(locked);
+            match self.refresh_and_unlock(locked, record).await? {
+                LockedRefresh::Done(token) => return Ok(RefreshOutcome::Token(token)),
+                // Wait without the lock, and then start over.
+                LockedRefresh::InUseBy(proxy) => {
                     self.wait_for_other_proxy(&proxy, deadline).await.map_err(temporary_error)?;
-                    continue;
                 }
-            };
-            return self.save_result(&locked, record, issued, began).await.map(RefreshOutcome::Token);
+            }
         }
+    }
+
+    /// The record's usable access token, unless the last refresh has failed or the next refresh is due.
+    fn token_needing_no_refresh(&self, record: &Record, rejected: Option<&str>) -> Option<AccessToken> {
+        let token = self.stored_token(record, rejected)?;
+        let has_last_refresh_failed = record.failure.is_some();
+        if has_last_refresh_failed || self.endpoint.is_due(&token) { None } else { Some(token) }
+    }
+
+    /// Claims the refresh token, exchanges it at the vendor, and saves the result.
+    async fn refresh_and_unlock(
+        &self,
+        locked: LockedGrant<'_>,
+        record: Record,
+    ) -> Result<LockedRefresh, RefreshError> {
+        let endpoint = &self.endpoint;
+        let temporary_error = |problem: String| endpoint.temporary_error(&problem);
+
+        // Save the unchanged record as a test, to detect a full or read-only disk before the refresh token is used up.
+        locked.save(&record).await.map_err(temporary_error)?;
+
+        let claim = self.claim_refresh_token(&record).await.map_err(temporary_error)?;
+        let began = clock::unix_seconds();
+        let issued = match claim {
+            Claim::Granted => endpoint.request(Some(&record.refresh_token)).await,
+            // Save this error in the record, like a rejection by the vendor.
+            Claim::SpentBy(proxy) => {
+                let error = endpoint.lasting_error(&spent_token_message(&proxy));
+                IssuedTokens { access: Err(error), refresh_token: None }
+            }
+            Claim::InUseBy(proxy) => return Ok(LockedRefresh::InUseBy(proxy)),
+        };
+        self.save_result(&locked, record, issued, began).await.map(LockedRefresh::Done)
     }
 
     /// Pauses while `proxy` uses the refresh token. Fails at the deadline, and during shutdown.

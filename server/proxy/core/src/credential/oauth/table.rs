@@ -1,4 +1,6 @@
 //! The interface to the database that stores OAuth grants (authorizations). A crate above the proxy implements it.
+//!
+//! A grant's *record* holds its current tokens. A *refresh* exchanges its refresh token for a new access token.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,11 +15,14 @@ pub enum Trigger {
 }
 
 /// The proxy's store, as far as grants need it. Errors are messages for the operator.
+///
+/// Only a shared store keeps the records. With an unshared store, the proxy keeps them in files, and asks the store only for
+/// its [`suspension_reason`](Self::suspension_reason).
 pub trait GrantTable: Send + Sync {
-    /// The store's id.
+    /// The store's id. When a record moves from a file into the store, this id is left in the file.
     fn id(&self) -> u64;
 
-    /// Whether several proxies can use the store. Only such a store keeps the records.
+    /// Whether several proxies can use the store.
     fn is_shared(&self) -> bool;
 
     /// Whether the last write failed to reach the store.
@@ -39,6 +44,10 @@ pub type RowLock = Result<(Box<dyn LockedRow>, Bytes), String>;
 
 /// The exclusive right to use and replace a grant's record in the store. It ends when this is dropped.
 pub trait LockedRow: Send + Sync {
-    /// Replaces the record. An empty one erases the grant.
+    /// Replaces the record. An empty record erases the grant, whatever the `version`.
+    ///
+    /// `version` rises whenever the vendor replaces the refresh token, so that a late write cannot bring back an old token. A
+    /// version above the stored version is saved even if the lock was lost. An equal version needs the lock, and a lower version
+    /// is ignored.
     fn save(&self, version: u64, record: Bytes) -> BoxFuture<'_, Result<(), String>>;
 }
