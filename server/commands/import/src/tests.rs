@@ -93,7 +93,9 @@ fn all_separators_encodings_and_line_endings_give_the_same_requests() {
 #[test]
 fn a_single_column_is_not_split_and_keeps_its_header() {
     for (file, body) in [
+        // The semicolons are not separators, because the header has none.
         ("to\na@x.io; b@x.io\nc@x.io; d@x.io\n", r#"{"to":"a@x.io; b@x.io"}"#),
+        // `My list` is a title above the header.
         ("My list\n\nname\nZoë\n", r#"{"name":"Zoë"}"#),
     ] {
         assert_eq!(request_bodies(file.as_bytes()).unwrap()[0], body);
@@ -106,7 +108,9 @@ fn the_error_for_an_invalid_file_names_the_cause_and_the_row() {
     for (file, message) in [
         (&b"PK\x03\x04\x14\x00"[..], "workbook (.xlsx"),
         (b"", "no rows"),
+        // Column names ignore letter case.
         (b"a,b,A\n1,2,3\n", "row 1 has the column `A` twice"),
+        // A quoted line break starts no row, but an empty line counts as a row.
         (b"a,b\n\"1\n1\",2\n\n1,2,3\n", "row 4 has 3 cells"),
         (b"a,b\n1,2\n1\n1,2\n", "row 3 has only 1"),
         (b"a,,c\n1,2,3\n", "row 2 has a value in column 2"),
@@ -119,9 +123,10 @@ fn the_error_for_an_invalid_file_names_the_cause_and_the_row() {
         (b"# export\n{\"a\": 1}\n", "line 1 is not one JSON object"),
         (b"a,b\n1,\"Big\n2,B\n3,\"C\"\n", "row 2 has text after a closing quote"),
         (b"a,b\n1,\"Bob\" Smith\n", "row 2 has text after a closing quote"),
+        // An unquoted comma in a single column must not turn the header into a title.
         (b"Full name\nDoe, Jane\nRoe, Rick\n", "row 2 has 2 cells"),
-        (b"a,b\n1,2\na,b\n", "row 3 repeats the header"),
         (b"company\nAcme, Inc\nFoo, Ltd\n", "row 2 has 2 cells"),
+        (b"a,b\n1,2\na,b\n", "row 3 repeats the header"),
         (b"name,\nAda,\nBob,note\nCyd,\n", "row 3 has a value in column 2"),
     ] {
         let problem = request_bodies(file).unwrap_err();
@@ -129,30 +134,49 @@ fn the_error_for_an_invalid_file_names_the_cause_and_the_row() {
     }
 }
 
-#[test]
-fn a_cell_is_escaped_in_the_path_the_query_and_the_body() {
+/// Templates for the path, the query and the body of a file with the columns `id`, `n` (a number) and `empty`.
+fn template_options() -> Options {
     let body = Some(r#"{"q": "{ id }", "n": "{n}", "name": "Dr {id}", "more": {"x": "{empty}"}}"#.to_owned());
-    let options = Options {
+    // Letter case does not matter in a column's name or in the method.
+    Options {
         body,
         column_types: vec![("N".to_owned(), ColumnType::Number)],
         ..options("patch", "a/{id}?q={id}&e={empty}")
-    };
+    }
+}
+
+#[test]
+fn a_cell_is_escaped_in_the_path_the_query_and_the_body() {
     // The id is `x/?&#"{n}`, whose characters have a meaning in URLs, JSON and templates.
     let file = b"id,n,empty\n\"x/?&#\"\"{n}\",+007.50,\n";
-    let request = build_requests(file, options.clone()).unwrap().remove(0);
+    let request = build_requests(file, template_options()).unwrap().remove(0);
     let encoded_id = "x%2F%3F%26%23%22%7Bn%7D";
     assert_eq!(request.method, "PATCH");
+    // The parameter `e` is left out, because its cell is empty.
     assert_eq!(request.path, format!("/a/{encoded_id}?q={encoded_id}"));
-    assert_eq!(request.body, r#"{"n":7.50,"name":"Dr x/?&#\"{n}","q":"{ id }"}"#);
+    let expected_body = concat!(
+        // `more` is left out, because its only cell is empty. A number loses its plus sign and its leading zeros.
+        r#"{"n":7.50,"#,
+        // The `{n}` inside the cell is not expanded.
+        r#""name":"Dr x/?&#\"{n}","#,
+        // A name with spaces around it is not a placeholder.
+        r#""q":"{ id }"}"#,
+    );
+    assert_eq!(request.body, expected_body);
+}
 
-    // A cell that is invalid in its position fails its row.
+#[test]
+fn a_cell_that_is_invalid_in_its_position_fails_its_row() {
     for (row, message) in [
+        // The vendor might resolve this id to another path.
         ("..,1,", "cannot be a part"),
+        // The proxy would read this id as a setting.
         ("tollgate-key=a,1,", "cannot be a part"),
         (",1,", "`id` is empty"),
         ("a,\"1,5\",", "a number"),
     ] {
-        let problem = build_requests(format!("id,n,empty\n{row}").as_bytes(), options.clone()).unwrap_err();
+        let problem =
+            build_requests(format!("id,n,empty\n{row}").as_bytes(), template_options()).unwrap_err();
         assert!(problem.starts_with("row 2: ") && problem.contains(message), "{problem}");
     }
 }
@@ -161,6 +185,8 @@ fn a_cell_is_escaped_in_the_path_the_query_and_the_body() {
 fn empty_cells_are_sent_only_if_the_user_asks_to_clear_their_fields() {
     let sheet = read_sheet(b"id,Size,note\n7,,\n").unwrap();
     let renamed = vec![("size".to_owned(), "n".to_owned())];
+    // A column with a type is cleared with `null`, and any other with an empty string. Without clearing, the row has nothing to
+    // send, because its id goes in the path.
     let cleared = r#"{"data":[{"n":null,"note":""}]}"#;
     for (clears_empty, expected_body) in [(false, None), (true, Some(cleared))] {
         let column_types = vec![("size".to_owned(), ColumnType::Number)];
@@ -174,28 +200,32 @@ fn empty_cells_are_sent_only_if_the_user_asks_to_clear_their_fields() {
     }
 }
 
+/// The idempotency key of each row, or `None` for a row that is refused. `key_column` is the value of `--key`.
+fn idempotency_keys(file: &str, key_column: Option<&str>) -> Vec<Option<String>> {
+    let options = Options { key: key_column.map(str::to_owned), ..options("POST", "a") };
+    let requests = build_requests(file.as_bytes(), options).unwrap();
+    let mut keys = KeyGenerator::new("import/a", NO_REPEAT_TAG);
+    requests.iter().map(|request| keys.next(request, ANY_ROW).ok()).collect()
+}
+
 #[test]
 fn reordering_rows_or_columns_keeps_the_idempotency_keys() {
-    // The key of each row, or `None` for a row that is refused.
-    let idempotency_keys = |file: &str, key: Option<&str>| {
-        let requests =
-            build_requests(file.as_bytes(), Options { key: key.map(str::to_owned), ..options("POST", "a") });
-        let mut keys = KeyGenerator::new("import/a", NO_REPEAT_TAG);
-        requests.unwrap().iter().map(|request| keys.next(request, ANY_ROW).ok()).collect::<Vec<_>>()
-    };
     let original = idempotency_keys("a,b\n1,x\n2,y\n1,x\n", None);
     let [x, y, repeated_x] = &original[..] else { panic!("expected three keys: {original:?}") };
-    assert_ne!(x, repeated_x);
+    assert_ne!(x, repeated_x, "equal rows get different keys");
 
     // Swap the columns, insert a row, and move the other rows.
     let reordered = idempotency_keys("b,a\nz,3\ny,2\nx,1\nx,1\n", None);
     let (inserted_z, moved) = reordered.split_first().unwrap();
     assert_eq!(moved.to_vec(), vec![y.clone(), x.clone(), repeated_x.clone()]);
     assert!(!original.contains(inserted_z));
+}
 
-    // With `--key`, only that column counts, without the case of an email or the leading zeros of a number.
+#[test]
+fn a_key_column_alone_determines_the_idempotency_key() {
     let keyed = idempotency_keys("a,b\nK@x,old\n007,old\nId,old\nID,old\n", Some("a"));
     let [email, number, id, upper_case_id] = &keyed[..] else { panic!("expected four keys: {keyed:?}") };
+    // Column `b`, the letter case of an email and the leading zeros of a number do not count.
     assert_eq!(idempotency_keys("a,b\nk@x,new\n7,new\n", Some("a")), vec![email.clone(), number.clone()]);
     assert!(upper_case_id.is_some() && id != upper_case_id, "letter case counts in an id");
     assert_eq!(idempotency_keys("a,b\nk,old\nk,new\n", Some("a"))[1], None, "a repeated key is refused");
@@ -217,11 +247,13 @@ fn only_writes_to_the_same_record_share_an_ordering_key() {
         let requests = build_requests(b"email,list\na@x,1\nA@x,2\nb@x,1\n,1\n", options(method, target));
         requests.unwrap().iter().map(Request::order_header).collect::<Vec<_>>()
     };
+    // The email names the record of a POST, whatever its letter case. `none` means that the request may go in any order.
     let creates = ordering_keys("POST", "a");
     let [a, upper_case_a, b, without_email] = &creates[..] else { panic!("expected four rows: {creates:?}") };
     assert_eq!(a, upper_case_a);
     assert_ne!(a, b);
     assert_eq!(without_email, "none");
+    // A PATCH with a cell in its path names its record by that path. A GET writes nothing.
     assert_eq!(ordering_keys("PATCH", "a/{list}")[0], "path");
     assert_eq!(ordering_keys("GET", "a/{list}")[0], "none");
 }
@@ -237,12 +269,15 @@ fn the_results_file_appends_each_outcome_to_its_row_in_the_input_format() {
     let written = String::from_utf8(results_file(b"Title\na;b\n\n+49;-5\n", &failed)).unwrap();
     let header =
         "a;b;tollgate_state;tollgate_status;tollgate_message;tollgate_id;tollgate_target;tollgate_call";
-    assert_eq!(
-        written,
-        format!("\u{feff}Title\r\n{header}\r\n\r\n'+49;-5;failed;400;\"'=bad; zip: short\";;POST a;\r\n")
-    );
+    // An apostrophe keeps a spreadsheet from running `+49` and `=bad` as formulas. A negative number needs none.
+    let cells = "'+49;-5";
+    let outcome = "failed;400;\"'=bad; zip: short\";;POST a;";
+    // The title, the separator and the empty row are kept. The file gets a byte order mark and CRLF line endings.
+    assert_eq!(written, format!("\u{feff}Title\r\n{header}\r\n\r\n{cells};{outcome}\r\n"));
+}
 
-    // JSON Lines need no escaping, and their numbers keep every digit.
+#[test]
+fn results_in_json_lines_keep_every_digit_and_do_not_escape_formulas() {
     let body = r#"{"id": 123456789012345678901234567890}"#.to_owned();
     let succeeded = Outcome { state: "succeeded".to_owned(), body, ..Outcome::default() };
     let expected = r#"{"b":1.10,"a":"=","tollgate_state":"succeeded","tollgate_status":null,"tollgate_message":null,"tollgate_id":123456789012345678901234567890,"tollgate_target":"POST a","tollgate_call":null}"#;
@@ -286,7 +321,25 @@ fn an_empty_cell_is_sent_as_null_if_the_preset_clears_fields_with_null() {
     };
 
     assert_eq!(body(&mapping), r#"{"a":"1","b":null}"#);
+    // Tollgate 0.5.0 sent an empty string. An import rebuilds that request to recognize the rows that 0.5.0 has sent.
     assert_eq!(body(&mapping.as_in_0_5().unwrap()), r#"{"a":"1","b":""}"#);
+}
+
+/// A regex for short cells of characters that need care, such as formula signs, quotes, separators and line breaks.
+const AWKWARD_CELL: &str = "[=+@'\" ,;\t\n1aé-]{0,4}";
+
+/// A CSV file with the columns `a`, `b` and `c`, and quotes around each cell. A `sep=` line declares the separator.
+fn quoted_csv(rows: &[[String; 3]], separator: &str, has_sep_line: bool) -> Vec<u8> {
+    let mut lines = Vec::new();
+    if has_sep_line {
+        lines.push(format!("sep={separator}"));
+    }
+    lines.push(["a", "b", "c"].join(separator));
+    for row in rows {
+        let quoted_cells = row.each_ref().map(|cell| format!("\"{}\"", cell.replace('"', "\"\"")));
+        lines.push(quoted_cells.join(separator));
+    }
+    lines.join("\n").into_bytes()
 }
 
 proptest! {
@@ -294,17 +347,21 @@ proptest! {
 
     #[test]
     fn importing_a_results_file_produces_the_same_request_bodies_as_the_original_file(
-        rows in prop::collection::vec(["[=+@'\" ,;\t\n1aé-]{0,4}"; 3], 1..6),
+        rows in prop::collection::vec([AWKWARD_CELL; 3], 1..6),
         separator in prop::sample::select(vec![",", ";", "\t"]),
         has_sep_line: bool,
     ) {
-        let line = |cells: &[String; 3]| cells.each_ref().map(|cell| format!("\"{}\"", cell.replace('"', "\"\""))).join(separator);
-        let start = if has_sep_line { format!("sep={separator}\n") } else { String::new() };
-        let file = format!("{start}{}\n{}", ["a", "b", "c"].join(separator), Vec::from_iter(rows.iter().map(line)).join("\n"));
-        let written_results = results_file(file.as_bytes(), &Outcome::default());
-        let filled = |cells: &&[String; 3]| cells.iter().any(|cell| !cell.trim().is_empty());
-        prop_assert_eq!(request_bodies(file.as_bytes()).unwrap().len(), rows.iter().filter(filled).count());
-        prop_assert_eq!(request_bodies(&written_results), request_bodies(file.as_bytes()));
-        prop_assert_eq!(request_bodies(&results_file(&written_results, &Outcome::default())), request_bodies(file.as_bytes()));
+        let file = quoted_csv(&rows, separator, has_sep_line);
+        let bodies = request_bodies(&file).unwrap();
+        // A blank row gives no request.
+        let filled_rows = rows.iter().filter(|row| row.iter().any(|cell| !cell.trim().is_empty())).count();
+        prop_assert_eq!(bodies.len(), filled_rows);
+
+        let first_results = results_file(&file, &Outcome::default());
+        prop_assert_eq!(request_bodies(&first_results), Ok(bodies.clone()));
+
+        // Escapes must not pile up when the import of a results file writes results of its own.
+        let second_results = results_file(&first_results, &Outcome::default());
+        prop_assert_eq!(request_bodies(&second_results), Ok(bodies));
     }
 }

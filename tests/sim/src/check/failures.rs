@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_or_admin_command_may_be_applied_once_per_attempt_not_reported_as_failed() {
+    fn each_attempt_that_did_not_fail_may_take_effect() {
         for (command, effect) in renewal_and_admin_commands() {
             // One attempt times out but is applied late, one fails, and one succeeds.
             let mut run = replied_then_logged(command.clone(), Reply::NotDone, effect.clone());
@@ -281,9 +281,10 @@ mod tests {
     }
 
     #[test]
-    fn other_commands_may_take_effect_after_an_admin_command_fails() {
+    fn a_failed_pause_is_not_blamed_for_the_effects_of_other_commands() {
         let mut run =
             replied_then_logged(pause_for_ms(5_000), Reply::NotDone, Err(CommandError::ResourceNotFound));
+        // A pause of another length is a different command.
         run.log_at_ms(30, pause_for_ms(6_000), stored_generation(1));
         run.log_at_ms(31, set_key_state(KeyState::Active), stored_generation(1));
         run.log_at_ms(32, renew_permit(1), renewed());

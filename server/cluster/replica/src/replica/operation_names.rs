@@ -52,8 +52,8 @@ impl<C> Replica<C> {
     /// spelling already matches or the operation is unknown. Also reports an unknown operation to monitoring.
     fn correct_or_report(&mut self, resource: &ResourceName, operation: &Label) -> Option<Label> {
         match self.machine.limiter().spelling(resource, operation) {
-            Spelling::AsDefined => None,
-            Spelling::Defined(operation) => Some(operation),
+            Spelling::Accepted => None,
+            Spelling::Corrected(operation) => Some(operation),
             Spelling::Unknown(meant) => {
                 self.observe(Observation::UnknownOperation {
                     resource: resource.clone(),

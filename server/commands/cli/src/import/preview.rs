@@ -1,4 +1,6 @@
 //! `tollgate import --dry-run`: what an import would do.
+//!
+//! The `Plan` says what happens to each row of the file. The proxy adds an estimate of the quota and the time that this needs.
 
 use serde::Serialize;
 use serde_json::json;
@@ -9,7 +11,7 @@ use super::{
     decision::Action,
     plan::Plan,
     questions::{Question, questions},
-    rows::{Rows, format_rows, next_chunk},
+    rows::{KeyedRow, Rows, format_rows, next_chunk},
 };
 use crate::{Failure, Output, calls::text::seconds};
 
@@ -21,14 +23,19 @@ const SHOWN_REQUESTS: usize = 3;
 struct Preview<'a> {
     rows: usize,
     rows_to_send: u64,
+    /// How many of the rows to send go in batches.
     rows_to_merge: u64,
     rows_sent_before: u64,
-    calls: u64,
+    /// The number of calls that the vendor gets if it rejects no row. A batch is one call.
+    #[serde(rename = "calls")]
+    vendor_calls: u64,
     first_requests: Vec<ShownRequest<'a>>,
     uses: &'a [QuotaUse],
     ends_in_seconds: Option<u64>,
     warning: Option<&'a str>,
-    doubts: Vec<String>,
+    /// Every question for the user that the plan raises, answered or not.
+    #[serde(rename = "doubts")]
+    all_questions: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -40,52 +47,63 @@ struct ShownRequest<'a> {
 }
 
 /// Prints the first requests, and the proxy's estimate of quota use and duration.
+///
+/// The text output lists only the `unanswered_questions`, whereas the JSON output lists all questions.
 pub async fn show(
     rows: &Rows<'_>,
     plan: &Plan,
-    unanswered: &[Question],
+    unanswered_questions: &[Question],
     output: Output,
 ) -> Result<(), Failure> {
-    let mut rows_to_send = rows.keyed()?.filter(|keyed| match keyed {
-        Ok(keyed) => plan.entries[keyed.index].action == Action::Send,
-        // Pass errors on, so that they are reported.
-        Err(_) => true,
+    let examples = first_rows_to_send(rows, plan)?;
+    let requests = examples.iter().map(|example| ShownRequest {
+        row: example.row.number,
+        method: example.request.method,
+        path: &example.request.path,
+        body: &example.request.body,
     });
-    let first_rows = next_chunk(&mut rows_to_send, SHOWN_REQUESTS)?;
-    let requests = first_rows.iter().map(|keyed| ShownRequest {
-        row: keyed.row.number,
-        method: keyed.request.method,
-        path: &keyed.request.path,
-        body: &keyed.request.body,
-    });
-    // There is no estimate if no row is left to send.
-    let calls = first_rows.iter().map(|keyed| rows.usual_call(keyed)).collect();
-    let answer = rows.estimate(calls, plan.requests()).await?;
-    let estimate = answer.plan.as_ref().and_then(|findings| findings.estimate.as_ref());
+
+    // Give the proxy each example as a call with the row's own request and idempotency key. The proxy assumes that all calls are
+    // like the first, so there is no estimate if no row is left to send.
+    let example_calls = examples.iter().map(|example| rows.usual_call(example)).collect();
+    let proxy_findings = rows.estimate(example_calls, plan.requests()).await?.plan;
+    let estimate = proxy_findings.as_ref().and_then(|findings| findings.estimate.as_ref());
+
     let preview = Preview {
         rows: plan.entries.len(),
         rows_to_send: plan.count(Action::Send),
         rows_to_merge: plan.batched_rows(),
         rows_sent_before: plan.count(Action::SentEarlier) + plan.count(Action::Changed),
-        calls: plan.requests(),
+        vendor_calls: plan.requests(),
         first_requests: requests.collect(),
         uses: estimate.map_or(&[], |estimate| &estimate.uses),
         ends_in_seconds: estimate.map(|estimate| estimate.ends_in_seconds),
         warning: estimate.and_then(|estimate| estimate.warning.as_deref()),
-        doubts: questions(plan).iter().map(Question::text_with_flags).collect(),
+        all_questions: questions(plan).iter().map(Question::text_with_flags).collect(),
     };
-    output.print(|| text(&preview, unanswered), || json!(preview))
+    output.print(|| text(&preview, unanswered_questions), || json!(preview))
 }
 
-fn text(preview: &Preview, unanswered: &[Question]) -> String {
+/// The first `SHOWN_REQUESTS` rows that the plan sends. A `KeyedRow` is a row with its request and its idempotency key.
+fn first_rows_to_send(rows: &Rows<'_>, plan: &Plan) -> Result<Vec<KeyedRow>, Failure> {
+    let mut rows_to_send = rows.keyed()?.filter(|row| match row {
+        Ok(row) => plan.entries[row.index].action == Action::Send,
+        // Pass errors on, so that they are reported.
+        Err(_) => true,
+    });
+    next_chunk(&mut rows_to_send, SHOWN_REQUESTS)
+}
+
+fn text(preview: &Preview, unanswered_questions: &[Question]) -> String {
     let mut lines = Vec::new();
     for ShownRequest { row, method, path, body } in &preview.first_requests {
         lines.push(format!("row {row}: {method} {path} {body}").trim_end().to_owned());
     }
     let merge_caveat =
         if preview.rows_to_merge > 0 { " if all rows are valid; each bad row costs more calls" } else { "" };
-    let calls = format!("{} {}", thousands(preview.calls), if preview.calls == 1 { "call" } else { "calls" });
-    lines.push(format!("would send {} in {calls}{merge_caveat}", format_rows(preview.rows_to_send)));
+    let noun = if preview.vendor_calls == 1 { "call" } else { "calls" };
+    let call_count = format!("{} {noun}", thousands(preview.vendor_calls));
+    lines.push(format!("would send {} in {call_count}{merge_caveat}", format_rows(preview.rows_to_send)));
     for usage in preview.uses {
         let left =
             usage.left.map_or(String::new(), |left| format!(", of which {} are left", thousands(left)));
@@ -105,6 +123,8 @@ fn text(preview: &Preview, unanswered: &[Question]) -> String {
         ));
     }
     lines.extend(preview.warning.map(|warning| format!("warning: {warning}")));
-    lines.extend(unanswered.iter().map(|question| format!("would ask: {}", question.text_with_flags())));
+    lines.extend(
+        unanswered_questions.iter().map(|question| format!("would ask: {}", question.text_with_flags())),
+    );
     lines.join("\n")
 }

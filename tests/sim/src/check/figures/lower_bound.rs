@@ -2,20 +2,24 @@
 //!
 //! For example, if a window allows 10 calls and only 3 can still count in it, a grant must show at least 7 as available.
 //!
+//! The checker has two models of a window's use. `OwnUse` adds up Tollgate's grants. If programs outside Tollgate share the vendor
+//! account, only the vendor's reports show that *external use*, and `exact_vendor_quotas` selects the reliable reports.
+//!
 //! This is part of guarantee S13 in `docs/reference/guarantees.md`. The vendor reports the quota of the limit named `WINDOW`.
 //! A report is *prompt* if it arrives within an eighth of the period after its grant.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::{
-    CallOutcome, ClusterTime, Command, Label, LimitKind, LimitName, LimitUsage, LogVersion, Nanos, PermitId,
-    ResourceName, Scope, SlidingWindow,
+    CallOutcome, ClusterTime, Command, Label, Limit, LimitKind, LimitName, LimitUsage, LogVersion, Nanos,
+    PermitId, Resource, ResourceName, Scope, SlidingWindow,
 };
 
 use super::quota::{Debit, apply_redefinition, is_prompt, max_time_in_window, reported_remaining};
 use crate::{
     check::{
         Verdict,
+        debits::{Settlements, Target},
         definitions::Definitions,
         late_calls::LateCalls,
         log_steps::{Step, steps},
@@ -35,55 +39,72 @@ pub(super) fn check_unused_quota_is_available(
     shared_resource: Option<&ResourceName>,
     verdict: &mut Verdict,
 ) {
-    let settlements = settlements(history);
-    let late_calls = LateCalls::from_history(history);
+    let mut own_use = OwnUse::new(history);
+    let exact_quotas =
+        shared_resource.map(|resource| exact_vendor_quotas(history, resource)).unwrap_or_default();
+    for grant in checkable_grants(history) {
+        for limit in &grant.resource.limits {
+            let LimitKind::SlidingWindow(window) = &limit.kind else { continue };
+            let Some(usage) = grant.usage.iter().find(|usage| usage.limit == limit.name) else { continue };
+            let Some(used_by_us) = own_use.add(&grant, limit, window) else { continue };
+
+            let resource = grant.target.resource;
+            if shared_resource != Some(resource) {
+                check_available(usage, window, used_by_us, resource, &grant.step, verdict);
+            } else if is_reported_by_vendor(limit)
+                && let Some(vendor_remaining) = exact_quotas.get(&grant.permit)
+            {
+                // The vendor's report includes the external use, but not yet this grant.
+                let used_by_all =
+                    window.amount.saturating_sub(*vendor_remaining) + own_use.weight(&grant, limit);
+                check_available(usage, window, used_by_us.max(used_by_all), resource, &grant.step, verdict);
+            }
+        }
+    }
+}
+
+/// A new grant, with the definition that its resource had at the time.
+struct CheckableGrant<'a> {
+    step: Step<'a>,
+    resource: &'a Resource,
+    target: Target<'a>,
+    permit: PermitId,
+    /// The state of each limit, according to the limiter.
+    usage: &'a [LimitUsage],
+}
+
+/// The grants whose remaining quota this checker can model, in the order of the log.
+fn checkable_grants(history: &History) -> Vec<CheckableGrant<'_>> {
     let first_spike = first_latency_spike(history);
     // The resource whose workers call a simulated vendor, whether or not its account is shared.
     let vendor_resource = history.account.as_ref().map(|(resource, _)| resource);
-    let exact_quotas =
-        shared_resource.map(|resource| exact_vendor_quotas(history, resource)).unwrap_or_default();
     let mut definitions = Definitions::default();
     let mut redefined = BTreeSet::<&ResourceName>::new();
-    let mut counters = BTreeMap::<CounterId, Vec<Debit>>::new();
+    let mut grants = Vec::new();
     for step in steps(history) {
         redefined.extend(apply_redefinition(&mut definitions, &step));
         let Some((target, grant)) = step.new_grant() else { continue };
+        let Some(resource) = definitions.get(target.resource) else { continue };
         let follows_latency_spike = vendor_resource == Some(target.resource)
             && first_spike.is_some_and(|permit| permit < grant.permit);
-        if follows_latency_spike {
-            continue;
-        }
-        let Some(resource) = definitions.get(target.resource) else { continue };
         // Budgets and redefinitions also affect the remaining quota, and this checker models neither.
-        if !resource.budgets.is_empty() || redefined.contains(&resource.name) {
-            continue;
-        }
-        for limit in &resource.limits {
-            let LimitKind::SlidingWindow(window) = &limit.kind else { continue };
-            let Some(usage) = grant.usage.iter().find(|usage| usage.limit == limit.name) else { continue };
-            let Some(scope_value) = target.scope_value(limit) else { continue };
-
-            // Add up the most that our own grants can still use of the window.
-            let now = step.now.cluster;
-            let time_in_window = max_time_in_window(window, resource.dispatch_tolerance);
-            let debits = counters.entry((target.resource, &limit.name, scope_value)).or_default();
-            // A call may report a higher cost than it acquired, and a late call may count from a time after its grant.
-            let weight = settlements.greatest_weight(grant.permit, limit, target.weight(limit));
-            debits.push(Debit { at: late_calls.counts_from(grant.permit, now, time_in_window), weight });
-            let mut used = expire_and_sum(debits, now, time_in_window);
-
-            // On a shared account, external use is known only right after an exact report.
-            if shared_resource == Some(target.resource) {
-                let Some(vendor_remaining) = exact_quotas.get(&grant.permit) else { continue };
-                // The vendor's figure is comparable only with the resource-wide limit named `WINDOW`.
-                if limit.name.as_str() != WINDOW || limit.scope != Scope::Resource {
-                    continue;
-                }
-                used = used.max(window.amount.saturating_sub(*vendor_remaining) + weight);
-            }
-            check_available(usage, window, used, target.resource, &step, verdict);
+        let is_modelled = resource.budgets.is_empty() && !redefined.contains(&resource.name);
+        if is_modelled && !follows_latency_spike {
+            grants.push(CheckableGrant { step, resource, target, permit: grant.permit, usage: &grant.usage });
         }
     }
+    grants
+}
+
+/// The first permit whose call had a latency spike. That call stays in the vendor's window for longer than in ours, so it
+/// looks like external use, and later grants on the account cannot be checked.
+fn first_latency_spike(history: &History) -> Option<PermitId> {
+    history.vendor_calls.iter().filter(|call| call.is_late).map(|call| call.permit).min()
+}
+
+/// Whether this is the limit whose remaining quota the vendor reports.
+fn is_reported_by_vendor(limit: &Limit) -> bool {
+    limit.name.as_str() == WINDOW && limit.scope == Scope::Resource
 }
 
 /// Checks that the grant's `usage` shows all of the window as available, except for `used`.
@@ -106,26 +127,47 @@ fn check_available(
     }
 }
 
-/// Drops the debits that have left the window, and returns the weight of the rest.
-fn expire_and_sum(debits: &mut Vec<Debit>, now: ClusterTime, time_in_window: Nanos) -> u64 {
-    debits.retain(|debit| now < debit.at + time_in_window);
-    debits.iter().map(|debit| debit.weight).sum()
+/// The most that Tollgate's own grants can still use of each window.
+struct OwnUse<'a> {
+    settlements: Settlements<'a>,
+    late_calls: LateCalls,
+    counters: BTreeMap<CounterId<'a>, Vec<Debit>>,
 }
 
-/// The first permit whose call had a latency spike. That call stays in the vendor's window for longer than in ours, so it
-/// looks like external use, and later grants on the account cannot be checked.
-fn first_latency_spike(history: &History) -> Option<PermitId> {
-    history.vendor_calls.iter().filter(|call| call.is_late).map(|call| call.permit).min()
+impl<'a> OwnUse<'a> {
+    fn new(history: &'a History) -> Self {
+        OwnUse {
+            settlements: settlements(history),
+            late_calls: LateCalls::from_history(history),
+            counters: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the grant to the limit's window, and returns the use of that window. `None` if the limit does not apply to the grant.
+    fn add(&mut self, grant: &CheckableGrant<'a>, limit: &'a Limit, window: &SlidingWindow) -> Option<u64> {
+        let scope_value = grant.target.scope_value(limit)?;
+        let now = grant.step.now.cluster;
+        let time_in_window = max_time_in_window(window, grant.resource.dispatch_tolerance);
+        let weight = self.weight(grant, limit);
+        // A late call may count from a time after its grant.
+        let at = self.late_calls.counts_from(grant.permit, now, time_in_window);
+
+        let debits = self.counters.entry((grant.target.resource, &limit.name, scope_value)).or_default();
+        debits.push(Debit { at, weight });
+        debits.retain(|debit| now < debit.at + time_in_window);
+        Some(debits.iter().map(|debit| debit.weight).sum())
+    }
+
+    /// The most that the grant uses of the limit. Its call may report a higher cost than it acquired.
+    fn weight(&self, grant: &CheckableGrant, limit: &Limit) -> u64 {
+        self.settlements.greatest_weight(grant.permit, limit, grant.target.weight(limit))
+    }
 }
 
-/// Returns the reports that show external use exactly, keyed by the next permit that was granted. A report is exact if two
-/// calls in a row each ran without overlapping another call, and promptly reported the quota.
+/// Returns the vendor's remaining quota just before each grant, for the grants at which the limiter knows it exactly.
 fn exact_vendor_quotas(history: &History, resource: &ResourceName) -> BTreeMap<PermitId, u64> {
-    let mut exact_quotas = BTreeMap::new();
     let mut definitions = Definitions::default();
-    let mut permits = BTreeSet::new();
-    let mut call_in_flight = None;
-    let mut consecutive_reports = Vec::new();
+    let mut reports = QuotaReports::default();
     for step in steps(history) {
         definitions.apply(&step);
         let Some(period) =
@@ -133,40 +175,67 @@ fn exact_vendor_quotas(history: &History, resource: &ResourceName) -> BTreeMap<P
         else {
             continue;
         };
-        if let Some((target, grant)) = step.new_grant() {
-            if target.resource == resource {
-                let overlaps_previous_call = call_in_flight.is_some();
-                if overlaps_previous_call {
-                    consecutive_reports.clear();
-                }
-                if let [.., _previous, remaining] = consecutive_reports[..] {
-                    exact_quotas.insert(grant.permit, remaining);
-                }
-                permits.insert(grant.permit);
-                call_in_flight = Some((grant.permit, step.now.cluster));
+        if let Some(grant) = step.new_grant_for(resource) {
+            reports.start_call(grant.permit, step.now.cluster);
+        } else if let Some(permit) = reports.ended_call(&step) {
+            // The limiter may know only a part of the external use that older log versions have debited, so no later report is
+            // exact.
+            if step.log_version < LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
+                break;
             }
-            continue;
+            reports.end_call(permit, &step, period);
         }
+    }
+    reports.exact_quotas
+}
 
-        // Otherwise, the step may report the outcome of one of these permits.
-        let reported =
-            if let Command::Report(report) = step.command { report.permit } else { step.ended_permit() };
-        let Some(permit) = reported.filter(|permit| permits.contains(permit)) else { continue };
-        // The limiter may know only a part of the external use that older log versions have debited, so no later report is exact.
-        if step.log_version < LogVersion::EXTERNAL_USAGE_CAN_DECREASE {
-            break;
+/// Follows the calls of one resource, to find the reports that show external use exactly.
+#[derive(Default)]
+struct QuotaReports {
+    /// All permits of the resource. A release names only its permit, and may belong to another resource.
+    permits: BTreeSet<PermitId>,
+    /// The newest call and the time of its grant, until any call ends.
+    call_in_flight: Option<(PermitId, ClusterTime)>,
+    /// The quotas from the latest calls in a row that each ran alone, succeeded, and promptly reported some quota as left.
+    streak: Vec<u64>,
+    /// The quota of each exact report, keyed by the next permit that was granted.
+    exact_quotas: BTreeMap<PermitId, u64>,
+}
+
+impl QuotaReports {
+    fn start_call(&mut self, permit: PermitId, now: ClusterTime) {
+        // If calls overlap, it is unknown which of them a report includes.
+        if self.call_in_flight.is_some() {
+            self.streak.clear();
         }
-        let is_alone_and_prompt = call_in_flight.take().is_some_and(|(id, granted_at)| {
+        // It takes two reports. At the first, the limiter may still allow for calls of ours that the vendor had not counted yet.
+        if let [.., _previous, remaining] = self.streak[..] {
+            self.exact_quotas.insert(permit, remaining);
+        }
+        self.permits.insert(permit);
+        self.call_in_flight = Some((permit, now));
+    }
+
+    /// The permit that the step reports on or ends, if it belongs to this resource.
+    fn ended_call(&self, step: &Step) -> Option<PermitId> {
+        let permit =
+            if let Command::Report(report) = step.command { report.permit } else { step.ended_permit() };
+        permit.filter(|permit| self.permits.contains(permit))
+    }
+
+    /// Extends the streak with the quota that the step reports, or ends the streak.
+    fn end_call(&mut self, permit: PermitId, step: &Step, period: Nanos) {
+        let newest_call = self.call_in_flight.take();
+        let is_alone_and_prompt = newest_call.is_some_and(|(id, granted_at)| {
             id == permit && is_prompt(step.now.cluster.since(granted_at), period)
         });
         let is_served =
             matches!(step.command, Command::Release(release) if release.outcome == CallOutcome::Ok);
-        match reported_remaining(&step) {
+        match reported_remaining(step) {
             Some((_, remaining)) if is_alone_and_prompt && is_served && remaining > 0 => {
-                consecutive_reports.push(remaining)
+                self.streak.push(remaining)
             }
-            _ => consecutive_reports.clear(),
+            _ => self.streak.clear(),
         }
     }
-    exact_quotas
 }

@@ -1,7 +1,11 @@
 //! Applies a `Report` command, which gives feedback about a call without releasing its permit.
 //!
-//! The permit may be stored, recently released or forgotten, or the call may have had none. This file finds out which call the
-//! report is about and whether it is a duplicate, and passes it to `outcome.rs`.
+//! This file finds out which call the report is about and whether it is a duplicate, and passes it to `outcome.rs`. If the call
+//! had a permit, that permit is in one of three states:
+//!
+//! * *Stored*: `Limiter::permits` has it. It is also *live* until it ends, but may stay stored after its lease has expired.
+//! * *Recently released*: the resource still has the labels of its call, as a `ReleasedCall`.
+//! * *Forgotten*: only the report describes the call.
 
 use super::{outcome, reported_call::ReportedCall};
 use crate::{
@@ -11,7 +15,6 @@ use crate::{
             gate,
             request::{self, CallLabels},
         },
-        monitoring::last_entry::is_failure,
         operations::{self, known},
         permits::settle,
     },
@@ -29,7 +32,7 @@ impl Limiter {
     pub(crate) fn report(&mut self, report: &Report) -> CommandResult {
         let released = self.check_report(report)?;
         let key = self.reported_key(report, released.as_ref());
-        self.settle_running_call(report);
+        self.settle_live_permit(report);
         // If the call holds slots and got no response, start their `unanswered_hold`.
         self.note_unanswered_report(report);
         let was_reported = self.check_duplicate_and_record(report)?;
@@ -105,6 +108,18 @@ impl Limiter {
         Ok(released)
     }
 
+    /// Checks that a report names its key, which a resource with keys requires if the permit is no longer stored.
+    pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
+        let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
+        if has_keys && report.key.is_empty() {
+            return Err(CommandError::Invalid(Violation::new(
+                "key",
+                "is required: the permit is not remembered",
+            )));
+        }
+        Ok(())
+    }
+
     /// The API key that the reported call used. The permit's own key takes precedence over the key that the report names.
     fn reported_key(&self, report: &Report, released: Option<&ReleasedCall>) -> Label {
         let permit = report.permit.and_then(|id| self.permits.get(id));
@@ -115,19 +130,8 @@ impl Limiter {
         }
     }
 
-    /// Records the report's outcome, and returns whether it was reported before. A stored permit remembers that itself. For any
-    /// other permit, the resource's list of recent failures decides.
-    fn check_duplicate_and_record(&mut self, report: &Report) -> Result<bool, CommandError> {
-        let Some(id) = report.permit else { return Ok(false) };
-        let has_failed = is_refused_or_failed(report.outcome);
-        let was_reported_on_permit = self.permits.note_report(id, has_failed);
-        let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
-        let is_among_recent_failures = has_failed && state.conditions.check_duplicate_and_record_failure(id);
-        Ok(was_reported_on_permit || (is_among_recent_failures && self.permits.get(id).is_none()))
-    }
-
-    /// Corrects the debits of the report's permit, if it is still held, to the amounts that the vendor has stated.
-    fn settle_running_call(&mut self, report: &Report) {
+    /// Corrects the debits of the report's permit, if it is live, to the amounts that the vendor has stated.
+    fn settle_live_permit(&mut self, report: &Report) {
         if report.answer.amounts.is_empty() || self.log_version < LogVersion::VENDOR_COSTS_CORRECT_DEBITS {
             return;
         }
@@ -142,30 +146,15 @@ impl Limiter {
         self.counter_bytes.change(memory_before, state.counter_memory());
     }
 
-    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not found.
-    pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
-        let resource = match called {
-            CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,
-            CallTarget::Resource { resource, .. } => resource,
-        };
-        self.state_or_template(resource).map(|state| &*state.effective.feedback)
-    }
-
-    /// Whether there is such a resource, or a template that would create it.
-    pub fn has_resource(&self, name: &ResourceName) -> bool {
-        self.state_or_template(name).is_some()
-    }
-
-    /// Checks that a report names its key, which a resource with keys requires if the permit is no longer stored.
-    pub fn check_without_permit(&self, report: &Report) -> Result<(), CommandError> {
-        let has_keys = self.definition(&report.resource).is_some_and(|resource| !resource.keys.is_empty());
-        if has_keys && report.key.is_empty() {
-            return Err(CommandError::Invalid(Violation::new(
-                "key",
-                "is required: the permit is not remembered",
-            )));
-        }
-        Ok(())
+    /// Records the report's outcome, and returns whether it was reported before. A stored permit remembers that itself. For any
+    /// other permit, the resource's list of recent failures decides.
+    fn check_duplicate_and_record(&mut self, report: &Report) -> Result<bool, CommandError> {
+        let Some(id) = report.permit else { return Ok(false) };
+        let was_reported_on_permit = self.permits.note_report(id, is_refused_or_failed(report.outcome));
+        let state = self.resources.get_mut(&report.resource).ok_or(CommandError::ResourceNotFound)?;
+        let is_among_recent_failures =
+            is_refused_or_failed(report.outcome) && state.conditions.check_duplicate_and_record_failure(id);
+        Ok(was_reported_on_permit || (is_among_recent_failures && self.permits.get(id).is_none()))
     }
 }
 
@@ -187,12 +176,15 @@ fn call_labels<'a>(
     CallLabels { operation, key, consumer, subject, endpoint }
 }
 
-/// Whether a report must add its call to the failure statistics. Refusals, server errors and timeouts count at their first
-/// report. A call that the vendor rejected as invalid counts at its release, so a report counts it only if it had no permit.
+/// Whether a report must add its call to the failure statistics.
 fn is_uncounted_failure(call: &ReportedCall) -> bool {
-    let counts_now =
-        if is_refused_or_failed(call.outcome) { !call.was_reported } else { call.permit.is_none() };
-    counts_now && is_failure(call.outcome)
+    match call.outcome {
+        // These outcomes count at their first report.
+        CallOutcome::Throttled | CallOutcome::ServerError | CallOutcome::Timeout => !call.was_reported,
+        // A call that the vendor rejected as invalid counts at the release of its permit, if it has one.
+        CallOutcome::ClientError => call.permit.is_none(),
+        CallOutcome::Ok | CallOutcome::NotSent | CallOutcome::Unknown => false,
+    }
 }
 
 /// The change to the statistics for a reported failure. It adds no call and no cost, because grants count those.
@@ -227,4 +219,21 @@ pub(crate) fn check_answer(answer: &VendorAnswer) -> Result<(), Violation> {
         return Err(Violation::new("limits", problem));
     }
     Ok(())
+}
+
+/// Queries for callers outside the limiter. Applying a report does not use them.
+impl Limiter {
+    /// The feedback settings of the resource that was called. `None` if the resource or the permit is not found.
+    pub fn feedback_rules(&self, called: &CallTarget) -> Option<&FeedbackRules> {
+        let resource = match called {
+            CallTarget::Permit(permit) => &self.permits.get(*permit)?.resource,
+            CallTarget::Resource { resource, .. } => resource,
+        };
+        self.state_or_template(resource).map(|state| &*state.effective.feedback)
+    }
+
+    /// Whether there is such a resource, or a template that would create it.
+    pub fn has_resource(&self, name: &ResourceName) -> bool {
+        self.state_or_template(name).is_some()
+    }
 }

@@ -14,10 +14,11 @@ use crate::{
 /// How an operation is spelt, compared with the definition of its resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Spelling {
-    /// The operation needs no correction and no warning about its spelling.
-    AsDefined,
+    /// The operation is used as it is, without a warning. It matches the definition, or the resource accepts unknown operations
+    /// and it does not look like a typo, or there is no operation or no resource to compare.
+    Accepted,
     /// The operation differs from the definition in letter case. Holds the corrected operation, to be used instead.
-    Defined(Label),
+    Corrected(Label),
     /// The resource does not know the operation, and this should be reported. Holds the likely intended operation, if any.
     Unknown(Option<Label>),
 }
@@ -26,11 +27,11 @@ impl Limiter {
     /// Compares an operation with those that the resource knows.
     pub fn spelling(&self, resource: &ResourceName, operation: &Label) -> Spelling {
         if operation.is_empty() {
-            return Spelling::AsDefined;
+            return Spelling::Accepted;
         }
         match self.state_or_template(resource) {
             Some(state) => spelling(&state.effective, operation.as_str()),
-            None => Spelling::AsDefined,
+            None => Spelling::Accepted,
         }
     }
 }
@@ -43,22 +44,22 @@ fn spelling(resource: &Resource, operation: &str) -> Spelling {
         let Some(spelt) = with_pattern_case(pattern.as_str(), operation) else { continue };
         // An exact match wins over a pattern that differs only in letter case.
         if spelt == operation {
-            return Spelling::AsDefined;
+            return Spelling::Accepted;
         }
         first_correction.get_or_insert(spelt);
     }
     if let Some(spelt) = first_correction {
         // `Label::new` cannot fail here, because the corrected spelling has the same length as the operation.
-        return Label::new(&spelt).map_or(Spelling::AsDefined, Spelling::Defined);
+        return Label::new(&spelt).map_or(Spelling::Accepted, Spelling::Corrected);
     }
     // The loop skips patterns that start with a wildcard, but they may match too.
     if is_known(resource, operation) {
-        return Spelling::AsDefined;
+        return Spelling::Accepted;
     }
 
     let suggestion = suggest_correction(resource, operation);
     let accepts_unknown = resource.known_operations.others == UnknownOperations::Accept;
-    if accepts_unknown && suggestion.is_none() { Spelling::AsDefined } else { Spelling::Unknown(suggestion) }
+    if accepts_unknown && suggestion.is_none() { Spelling::Accepted } else { Spelling::Unknown(suggestion) }
 }
 
 /// If the pattern matches the operation when the letter case of its literal prefix is ignored, returns the operation with that

@@ -3,8 +3,8 @@
 //! A breaker that the resource defines counts successes and failures, such as a 500. Every key also has a built-in breaker,
 //! which opens only if the vendor rejects the key.
 //!
-//! A *breaker* holds the settings, and its *circuit* the state. `Conditions` has a health record with a circuit for each key, and
-//! one under the empty label for the whole resource.
+//! A *breaker* holds the settings, and its *circuit* the state. Each circuit is part of a `Condition`: the health of one key, or of
+//! the whole resource. `Conditions` stores each condition under a label, which is the key, or empty for the whole resource.
 
 use super::{Conditions, EndedCall, resource_and_key};
 use crate::{
@@ -36,19 +36,14 @@ impl Conditions {
         last_granted: PermitId,
         now: ClusterTime,
     ) -> Vec<CircuitChange> {
-        // Under some older log versions, an action (endpoint or operation) that fails alone needs more failures to open the
-        // circuit. Otherwise the factor is 1.
-        if resource.circuit_breaker.is_some() {
-            self.track_failing_action(call, version);
-        }
-        let threshold_factor = self.threshold_factor(call.action);
+        let threshold_factor = self.update_legacy_threshold_factor(resource, call, version);
 
         let whole_resource = Label::default();
         let mut changes = Vec::new();
-        for entry_key in resource_and_key(&whole_resource, key) {
-            let Some(effect) = self.effect_on_circuit(resource, entry_key, call) else { continue };
-            let Some(breaker) = resource.breaker_of(entry_key) else { continue };
-            let condition = self.condition_mut(entry_key);
+        for label in resource_and_key(&whole_resource, key) {
+            let Some(effect) = self.effect_on_circuit(resource, label, call) else { continue };
+            let Some(breaker) = resource.breaker_of(label) else { continue };
+            let condition = self.condition_mut(label);
             let new_status = match effect {
                 CircuitEffect::Trip(permit) => condition.circuit.trip(permit, breaker, last_granted, now),
                 CircuitEffect::Count(outcome) => {
@@ -60,27 +55,27 @@ impl Conditions {
                         permit: call.permit,
                         outcome,
                         endpoint: call.action,
-                        key: entry_key,
+                        key: label,
                         open_calls: call.open_calls,
                     };
                     condition.circuit.record_outcome(counted, breaker, last_granted, now)
                 }
             };
-            if let Some(circuit) = new_status {
-                changes.push(condition.handle_circuit_change(resource, entry_key, circuit, version, now));
+            if let Some(status) = new_status {
+                changes.push(condition.handle_circuit_change(resource, label, status, version, now));
             }
         }
         changes
     }
 
-    /// How a call affects the circuit that is stored under `entry_key`. `None` if the call does not concern that circuit.
+    /// How a call affects the circuit of the condition with this label. `None` if the call does not concern that circuit.
     fn effect_on_circuit(
         &self,
         resource: &Resource,
-        entry_key: &Label,
+        label: &Label,
         call: EndedCall,
     ) -> Option<CircuitEffect> {
-        let scope = if entry_key.is_empty() { Scope::Resource } else { Scope::Key };
+        let scope = if label.is_empty() { Scope::Resource } else { Scope::Key };
         if call.suspends_key
             && scope == Scope::Key
             && let Some(permit) = call.permit
@@ -90,7 +85,7 @@ impl Conditions {
 
         let is_user_defined = resource.circuit_breaker.as_ref().is_some_and(|breaker| breaker.scope == scope);
         let is_probe =
-            self.by_key.get(entry_key).is_some_and(|(_, condition)| condition.circuit.is_probe(call.permit));
+            self.by_key.get(label).is_some_and(|(_, condition)| condition.circuit.is_probe(call.permit));
         let outcome_counts = if is_user_defined {
             // A call and its retries count once, but a probe (test call) always counts.
             is_probe || !call.is_retry
@@ -102,5 +97,21 @@ impl Conditions {
         };
         // `Unknown` counts as neither success nor failure, but still ends a probe, so that the next one can start.
         Some(CircuitEffect::Count(if outcome_counts { call.outcome } else { CallOutcome::Unknown }))
+    }
+
+    /// Tracks which endpoints or operations fail, and returns the factor for a breaker's `consecutive_failures`.
+    ///
+    /// Only log version 5 tracks them: if one endpoint fails while another works, it takes more failures to open the circuit.
+    /// Otherwise the factor is 1.
+    fn update_legacy_threshold_factor(
+        &mut self,
+        resource: &Resource,
+        call: EndedCall,
+        version: LogVersion,
+    ) -> u32 {
+        if resource.circuit_breaker.is_some() {
+            self.track_failing_action(call, version);
+        }
+        self.threshold_factor(call.action)
     }
 }
