@@ -67,7 +67,7 @@ mod tests {
     use crate::{Acquire, CallId};
 
     #[test]
-    fn a_call_id_needs_the_same_log_version_in_both_acquire_commands() {
+    fn a_call_id_raises_the_required_log_version_of_acquire_and_of_acquire_from() {
         let resource = ResourceName::new("acme").unwrap();
         let acquire = Arc::new(Acquire { call_id: Some(CallId(1)), ..Acquire::new(resource) });
         for command in [Command::Acquire(acquire.clone()), Command::AcquireFrom { acquire, alternative: 0 }] {

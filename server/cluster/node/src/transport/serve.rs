@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_that_is_cancelled_in_the_same_message_is_never_started() {
+    async fn a_forwarded_call_never_starts_if_its_cancellation_arrives_with_it() {
         let (replica, mut inbox) = replica_handle();
         let mut served = ServedCalls::new();
         let call = Bytes::from(minicbor::to_vec(Call::Query(Query::Cluster)).unwrap());

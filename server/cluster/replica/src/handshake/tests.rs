@@ -77,7 +77,7 @@ fn members_and_unknown_nodes_of_the_same_cluster_are_admitted() {
 }
 
 #[test]
-fn rejection_by_a_majority_stops_a_node_from_an_old_cluster_but_not_from_a_newer_cluster() {
+fn a_node_that_a_majority_rejects_stops_only_if_its_cluster_was_founded_earlier() {
     for stale in [OLD_CLUSTER, None] {
         let old = |id| node(id, OTHER_DISKS, stale);
         let new = |id| node(id, DISKS, NEW_CLUSTER);
