@@ -14,7 +14,6 @@ mod coalescing;
 mod failover;
 mod fake_node;
 mod fake_vendor;
-mod high_concurrency;
 mod http1;
 mod http1_proxy;
 mod leases;

@@ -76,7 +76,7 @@ pub struct NodeState {
     /// Wakes the queued requests of each resource.
     resume_signals: BTreeMap<String, Arc<Notify>>,
     /// Resources whose requests are not queued, even if `queues_requests` is set.
-    resumed_resources: Vec<&'static str>,
+    pub resumed_resources: Vec<&'static str>,
     pub queue_length: usize,
     /// How many streams clients have opened.
     pub streams_opened: usize,
@@ -317,11 +317,6 @@ impl NodeState {
     pub fn resume_resource(&mut self, resource: &'static str) {
         self.resumed_resources.push(resource);
         self.resume_signal(resource).notify_waiters();
-    }
-
-    /// Undoes `resume_resource` for all resources.
-    pub fn queue_again(&mut self) {
-        self.resumed_resources.clear();
     }
 
     fn resume_signal(&mut self, resource: &str) -> Arc<Notify> {

@@ -1,4 +1,13 @@
 //! Thousands of calls on one connection must not trigger the flood protection of the HTTP/2 library.
+//!
+//! These tests have their own process. They keep the threads busy that all clients of a process share, so the requests of other
+//! tests would time out.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+#[allow(dead_code, unused_imports, reason = "the client's other tests use the rest")]
+#[path = "client/fake_node/mod.rs"]
+mod fake_node;
 
 use std::time::Duration;
 
@@ -90,7 +99,7 @@ async fn responses_to_cancelled_requests_do_not_close_the_connection() {
         node.state().resume_resource("cancelled");
         drop(cancelled);
         eventually(|| node.state().queue_length == 1).await;
-        node.state().queue_again();
+        node.state().resumed_resources.clear();
     }
 
     // This response arrives after all responses to the cancelled requests, on the same connection.
