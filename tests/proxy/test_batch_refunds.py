@@ -33,8 +33,9 @@ def test_a_rejected_access_token_refunds_the_amounts_of_every_group(rig):
     secret = rig.secret("client.secret", "secret")
     oauth = f'token_url = "{rig.vendor.origin}/token"\nclient_id = "app"\nclient_secret_file = "{secret}"'
     proxy = rig.start(ROOMY + CREDITS, f"{ROUTES}[[upstream.credential]]\n[upstream.credential.oauth]\n{oauth}\n")
-    batch = {"requests": [{"id": user, "method": "GET", "url": f"/users/{user}/messages"} for user in ("ada", "bob")]}
-    assert proxy.call("/v1.0/$batch", "POST", json.dumps(batch).encode(), content_type="application/json").status == 200
+    part = "--b\r\nContent-Type: application/http\r\n\r\nGET /v1.0/users/{}/messages HTTP/1.1\r\n\r\n\r\n"
+    batch = part.format("ada") + part.format("bob") + "--b--\r\n"
+    assert proxy.call("/v1.0/$batch", "POST", batch.encode(), content_type="multipart/mixed; boundary=b").status == 200
 
     limits = rig.cluster.command("resource", "usage", rig.resource)["limits"]
     counters = next(limit["counters"] for limit in limits if limit["limit"] == "credits")
