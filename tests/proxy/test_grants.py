@@ -5,7 +5,6 @@ import os
 import shutil
 import signal
 import subprocess
-import threading
 from pathlib import Path
 
 import pytest
@@ -206,21 +205,15 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
         answer = connect(proxies[number % len(proxies)], tenants[number], {"refresh_token": ask(f"/authorize/{tenants[number]}")})
         return json.loads(answer.body).get("state")
 
-    is_calm = threading.Event()
-    rig.callback(is_calm.set)
     rig.callback(rig.threads.shutdown, wait=False, cancel_futures=True)
 
     def reach_account(place, tenant):
-        """Calls throughout a disturbance, however long PostgreSQL takes for it. The timeout begins at its end."""
         answers = []
 
         def attempt():
             answers.append(account(proxies[place], tenant))
             return answers[-1] == tenant
 
-        while not is_calm.is_set():
-            if eventually(attempt, patience_s=1):
-                return
         assert eventually(attempt), (tenant, answers[-3:], listed(proxies[place])[tenant], ask("/report"))
 
     def move_from_sqlite():
@@ -239,7 +232,7 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
 
     def switch_over():
         primary.stop()
-        assert standby.run("psql", standby.url(), "-At", "--command=SELECT pg_promote(true, 600)") == "t\n"
+        assert standby.run("psql", standby.url(), "-At", "--command=SELECT pg_promote()") == "t\n"
 
     def drill(dump):
         """Starts a proxy on the dump, whose tokens are all spent and due. Its own cluster knows of no refresh."""
@@ -260,11 +253,9 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
     primary.run("pg_dump", primary.url(), "--file=dump.sql")
     for number, disturb in enumerate([restart, switch_over], 1):
         ask("/expire")
-        is_calm.clear()
         calls = [rig.later(reach_account, place, tenant) for tenant in tenants for place in (0, 1)]
         assert eventually(lambda number=number: ask("/report")["refreshes"] > 200 * number + 20)
         disturb()
-        is_calm.set()
         for call in calls:
             call.result()
     drill(primary.directory / "dump.sql")
