@@ -222,7 +222,7 @@ impl Scenario {
 }
 
 /// Draws the initial log version from 3 to 5, or `None` for the latest. Versions 4 and 5 are drawn only with a fleet,
-/// because other clients see no difference from version 6.
+/// because other clients see no difference from version 6. Version 6 is not drawn, because it behaves like the latest.
 fn draw_log_version(seed: u64, fleet: Option<Fleet>) -> Option<u32> {
     let mut random = Random::new(seed, "rules 3");
     let log_version = if random.chance_per_mille(250) {
