@@ -4,19 +4,20 @@
 * Each command of a `sh` block must succeed. A server keeps running, and `up` or a proxy replaces the previous one.
 * Each command of a `console` block must print what follows it. `…` stands for any text. Durations, permit ids and column widths may differ.
 * A `python` block is pasted into the interpreter's prompt.
+* The README's `toml` and `rust` blocks are excerpts of the files that its commands use.
 * A `text` block needs a real vendor, and is not run.
 
 tests/proxy/test_recipes.py runs docs/guides/sdks.md. The clients' pages have their own tests.
 """
 
 import re
+import textwrap
 import time
 
 import pytest
 
-from harness.sandbox import Sandbox, blocks, commands, file_name, stop
+from harness.sandbox import ROOT, Sandbox, blocks, commands, file_name, stop
 
-FIRST_STEPS = ["README.md", "docs/quickstart.md"]
 GUIDES = """proxy run credentials caching webhooks llm-tokens points-and-credits no-code choosing-limits budgets-and-priorities
     templates troubleshooting bulk-imports share-llm-tokens slow-calls"""
 LATER_PAGES = [*(f"docs/guides/{name}.md" for name in GUIDES.split()), "docs/reference/http.md", "docs/operating/alerts.md"]
@@ -25,6 +26,7 @@ REFERENCE = """resources requests retries deferred-calls import merging
     feedback feedback/reactions feedback/refusals feedback/reporting feedback/own-presets"""
 MOCK_VENDOR = "python3 docs/examples/mock_vendor.py"
 UP = "tollgate up docs/examples/mock.toml"
+RUST_EXAMPLE = "target/debug/examples/acquire"
 MOCK_WINDOW_S = 3
 DURATION = r"\d[\d.]*(?:ms|s|m|h|d)(?: \d+[smh])?"
 
@@ -63,6 +65,8 @@ class Reader:
             command = command.removesuffix(" &").replace("cargo run --", "tollgate")
             if command == "cargo build" or command.startswith("export PATH="):
                 continue  # The binary under test is on the PATH.
+            if command.endswith("pip install grpcio-tools"):
+                continue  # The tests' environment has it.
             if command.startswith("cargo test"):
                 continue  # CI runs it as a step of its own.
             if command.startswith(("tollgate up", "tollgate dev")):
@@ -88,7 +92,6 @@ class Reader:
 
     def session(self, block):
         for command, printed in re.findall(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", block, re.M):
-            command = command.replace("cargo run -q --", "tollgate")
             output = self.start_up(command) if command.startswith("tollgate up") else self.sandbox.run(command).stdout
             # Usage shows a release, which the proxy sends after its response. Alerts can be a second old.
             for _ in range(100 if command.startswith("tollgate resource usage") or command == "tollgate alerts" else 0):
@@ -110,10 +113,33 @@ class Reader:
         self.sandbox.check("tollgate resource apply --dry-run -f -", stdin=resource + block)
 
 
-@pytest.mark.parametrize("page", FIRST_STEPS)
-def test_the_getting_started_pages_run_as_written(tmp_path, page):
+def test_the_readme_runs_as_written(tmp_path):
+    (tmp_path / "proto").symlink_to(ROOT / "proto")
+    (tmp_path / RUST_EXAMPLE).parent.mkdir(parents=True)
+    (tmp_path / RUST_EXAMPLE).symlink_to(ROOT / RUST_EXAMPLE)
+    is_built = (ROOT / RUST_EXAMPLE).exists()
+    (_, dev), *examples = blocks("README.md")
     with Sandbox(tmp_path) as sandbox:
-        Reader(sandbox).follow(page)
+        reader = Reader(sandbox)
+        reader.script(dev)
+        [leader_pid] = re.findall(r"kill -9 (\d+)", sandbox.last_log.read_text())
+        for language, block in examples:
+            if language == "toml":
+                assert block in (ROOT / "docs/examples/tour.toml").read_text()
+            elif language == "rust":
+                assert textwrap.indent(block, "    ") in (ROOT / "client/rust/examples/acquire.rs").read_text()
+            elif "LEADER_PID" in block:
+                reader.session(block.replace("LEADER_PID", leader_pid))
+                reader.script(dev)  # The README asks for a restart.
+            elif is_built or RUST_EXAMPLE not in block:
+                {"sh": reader.script, "console": reader.session, "python": reader.python}[language](block)
+    if not is_built:
+        pytest.skip(f"the README's Rust example: `cargo test --workspace` has not built {RUST_EXAMPLE}")
+
+
+def test_the_quickstart_runs_as_written(tmp_path):
+    with Sandbox(tmp_path) as sandbox:
+        Reader(sandbox).follow("docs/quickstart.md")
 
 
 def test_both_quickstart_setups_enable_the_circuit_breaker(tmp_path):

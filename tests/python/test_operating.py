@@ -30,9 +30,16 @@ def sandbox(tmp_path):
 @pytest.fixture
 def node(sandbox):
     """The node of the page on installing, after its first permit."""
-    started = sandbox.start(example("operating/install.md", "cargo install").splitlines()[-1], READY)
+    started = sandbox.start("tollgate server", READY)
     assert "granted" in follow(sandbox, example("operating/install.md", "tollgate acquire"))
     return started
+
+
+def test_one_machine_grants_permits_for_its_vendor_and_for_a_later_resource(sandbox):
+    up = example("operating/install.md", "tollgate up")
+    sandbox.start(re.sub(r"https://\S+", "http://127.0.0.1:9000", up), "grep Ctrl-C $LOG")
+    sandbox.check("tollgate acquire hunter")
+    assert "granted" in follow(sandbox, example("operating/install.md", "tollgate acquire"))
 
 
 def test_a_node_answers_the_checks_of_the_manual(sandbox, node):
