@@ -123,10 +123,16 @@ def test_a_finished_import_of_a_release_is_not_sent_again(own_rig, archive, data
     calls, vendor, stored = open_store(own_rig, archive, database)
     calls.command("resume")
 
-    command = [os.environ["TOLLGATE"], "import", "people.csv", "crm/acme/imported", f"--proxy={calls.proxy.address}"]
-    imported = subprocess.run(command, cwd=own_rig.directory, capture_output=True, text=True, timeout=PATIENCE_S)
-    assert imported.returncode == 0, imported.stderr
-    assert "/imported" not in [path for path, _ in vendor.performed]
+    imports = [["people.csv", "crm/acme/imported"]]
+    # Since 0.6.0, the store also knows the last update of each record.
+    if archive.parent.name != "0.5.0":
+        imports.append(["changes.csv", "crm/acme/people/{id}", "--method=PATCH"])
+    for arguments in imports:
+        command = [os.environ["TOLLGATE"], "import", *arguments, f"--proxy={calls.proxy.address}"]
+        imported = subprocess.run(command, cwd=own_rig.directory, capture_output=True, text=True, timeout=PATIENCE_S)
+        assert imported.returncode == 0, imported.stderr
+    waiting_paths = {call["path"] for call in stored if call["state"] == "waiting"}
+    assert {path for path, _ in vendor.performed} <= waiting_paths
     assert len(calls.run("export").stdout.splitlines()) == len(stored)
 
 

@@ -28,6 +28,10 @@ PORTS = [range(first, first + 3) for first in (9600, 9610, 9620)]
 
 # What is measured anew with each answer.
 PASSING = {"left", "toldAgo", "openFor", "fullIn", "freeIn", "heldFor", "leaseLeft", "settleablePermits"}
+# Statistics of recent requests, which only the leader's memory holds.
+NOT_STORED = {"times", "blocked"}
+# Resources whose rate was reduced after refusals.
+PACED = ("paced", "restricted")
 
 
 def set_clocks_back(cluster, expected):
@@ -87,7 +91,7 @@ def unpack(path, directory):
 def differences(was, now, path):
     """What was told, and is told otherwise or not at all. More may be told."""
     if isinstance(was, dict):
-        for key in was.keys() - PASSING:
+        for key in was.keys() - PASSING - NOT_STORED:
             yield from differences(was[key], now.get(key) if isinstance(now, dict) else None, f"{path}.{key}")
     elif isinstance(was, list) and isinstance(now, list) and len(was) == len(now):
         for index, pair in enumerate(zip(was, now, strict=True)):
@@ -126,9 +130,10 @@ def test_the_usage_of_limits_survives_an_upgrade(stored):
         now = MessageToDict(cluster.leader().resources.GetResourceUsage(request, timeout=PATIENCE_S))
         if name == "filler":  # It refills by the second.
             assert int(now["limits"][0]["counters"][0]["used"]) > 1000
-        elif name == "paced":  # Its pace recovers within seconds.
+        elif name in PACED:  # Its pace recovers within seconds.
             assert not list(differences(was["limits"], now["limits"], name))
-        elif name == "fewer/slots":  # Rules 6 end the estimate that had lowered its slots.
+        elif name == "fewer/slots" and was["limits"][1]["counters"][0]["amount"] == "8":
+            # Rules 6 end the estimate with which 0.5.0 had lowered its slots.
             assert list(differences(was, now, name)) == ["fewer/slots.limits[1].counters[0].amount was 8, is 20"]
         else:
             assert not list(differences(was, now, name))
@@ -190,7 +195,7 @@ def test_a_backup_brings_back_the_use_of_limits_but_no_permits(restored):
         assert "held" not in now
         if name == "filler":  # It refills by the second.
             assert int(now["limits"][0]["counters"][0]["used"]) > 1000
-        elif name == "paced":  # The restore adds to its daily use the most that its shorter limit allowed since the backup.
+        elif name in PACED:  # The restore adds to its daily use the most that its shorter limit allowed since the backup.
             assert int(now["limits"][0]["counters"][0]["used"]) > int(was["limits"][0]["counters"][0]["used"])
         else:
             slots = {limit["name"] for limit in was["resource"]["limits"] if "concurrency" in limit}

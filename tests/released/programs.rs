@@ -7,7 +7,7 @@
 //! | `files/` | configuration of nodes and proxies, resources, a backup of definitions, presets, vendors' responses, Helm values (tested if `helm` is installed) | `tests/python/test_released_surface.py` |
 //! | `files/alerts.yml` | alerts for Prometheus | `tests/python/test_monitoring.py` |
 //! | `data.tar.xz` | the data of three killed nodes, with every kind of state, and its expected contents; since 0.3.0 also their backup (format 1) | `tests/python/test_released_data.py` |
-//! | `store.tar.xz` | since 0.4.0: deferred calls in each state, in SQLite and PostgreSQL (store schema 1), and an OAuth state directory (format 1); since 0.5.0 also an import's keys and a connected tenant (store schema 2) | `tests/proxy/test_released_store.py` |
+//! | `store.tar.xz` | since 0.4.0: deferred calls in each state, in SQLite and PostgreSQL (store schema 1), and an OAuth state directory (format 1); since 0.5.0 also an import's keys and a connected tenant (store schema 2); since 0.6.0 also an import's last updates (store schema 3) | `tests/proxy/test_released_store.py` |
 //! | `*.whl`, `*.tgz` | the Python and TypeScript clients: they work with today's nodes, and today's clients offer all that they do | `tests/python/test_released_clients.py` |
 //! | `go.txt` | what the Go client exports | `tests/python/test_released_clients.py` |
 //! | `examples/*.py`, `*.mjs`, `*.mts` | programs whose types are checked; `worker` also runs, with the released client and with today's | `tests/python/test_released_clients.py`, and `mypy` in `.ci/run` |
@@ -63,6 +63,8 @@ mod everything_0_3;
 mod everything_0_4;
 #[path = "0.5.0/examples/everything.rs"]
 mod everything_0_5;
+#[path = "0.6.0/examples/everything.rs"]
+mod everything_0_6;
 #[path = "0.1.0/examples/import.rs"]
 mod import_0_1;
 #[path = "0.1.0/examples/lease.rs"]
