@@ -19,6 +19,23 @@ from rig import Rig  # noqa: E402
 # Every call of these tests stays on this machine.
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"
 
+# Importing the SDKs creates so many objects that the default threshold spends a third of that time on garbage collection.
+gc.set_threshold(50_000)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not os.environ.get("TOLLGATE_TEST_ALL"):
+        config.hook.pytest_deselected(items=[item for item in items if not is_in_every_run(item)])
+        items[:] = filter(is_in_every_run, items)
+
+
+def is_in_every_run(item: pytest.Item) -> bool:
+    """pytest.ini describes the markers."""
+    markers = {marker.name for marker in item.iter_markers()}
+    if "share_of_a_rate" in markers:
+        return False
+    return "second_store" not in markers or "about_the_store" in markers
+
 
 @pytest.fixture(autouse=True)
 def short_collections() -> None:
@@ -58,9 +75,9 @@ def with_postgres(rig: Rig, postgres: Postgres) -> Deferring:
     return Deferring(rig, postgres.new_database())
 
 
-@pytest.fixture(params=["sqlite", "postgres"])
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.second_store)])
 def calls(request: pytest.FixtureRequest) -> Deferring:
-    """Runs a test once with each store."""
+    """Runs a test with SQLite. With the marker `about_the_store` or TOLLGATE_TEST_ALL=1, it also runs with PostgreSQL."""
     deferring: Deferring = request.getfixturevalue(f"with_{request.param}")
     return deferring
 

@@ -84,6 +84,7 @@ def test_a_caller_without_a_token_can_change_tenants_only_if_the_proxy_may(rig, 
     assert ("a" in listed(proxy)) == is_administrator
 
 
+@pytest.mark.about_the_store
 def test_removing_a_customer_erases_its_data_before_the_name_is_reused(rig, crm, calls):
     proxies = [start(calls, crm.config() + CACHE) for _ in range(1 + calls.store.startswith("postgres"))]
     first, last, instance = proxies[0], proxies[-1], f"{rig.resource}/a"
@@ -208,6 +209,7 @@ def test_without_a_store_a_tenant_is_removed_once_its_file_is_gone(rig, crm):
     assert (remove(proxy, "a").status, list(rig.directory.glob("state/*.json"))) == (200, [])
 
 
+@pytest.mark.about_the_store
 def test_stored_data_survives_rotation_of_the_encryption_key(rig, crm, calls):
     def with_keys(key, *flags):
         other = Deferring(rig, calls.store)

@@ -10,6 +10,7 @@ from rig import ROOMY
 from upstream import window
 
 
+@pytest.mark.about_the_store
 def test_a_call_is_stored_and_reaches_the_vendor_as_it_was_sent(calls):
     bodies = []
 
@@ -48,6 +49,7 @@ def test_a_route_or_the_base_url_defers_and_a_header_overrides_the_route(with_sq
     assert set(with_sqlite.vendor.paths()) == {"/bulk", "/other"}
 
 
+@pytest.mark.about_the_store
 def test_an_idempotency_key_stores_one_call_also_across_a_restart(calls):
     calls.start()
     repeats = [calls.rig.later(calls.submit, idempotency_key="row-1") for _ in range(20)]
@@ -63,6 +65,7 @@ def test_an_idempotency_key_stores_one_call_also_across_a_restart(calls):
     assert len(calls.vendor.calls) == 1
 
 
+@pytest.mark.about_the_store
 def test_cancelling_a_call_frees_its_idempotency_key_unless_its_outcome_is_unknown(calls):
     """Also checks that each subject has its own keys."""
     calls.start()
@@ -79,6 +82,7 @@ def test_cancelling_a_call_frees_its_idempotency_key_unless_its_outcome_is_unkno
     assert [hand_over_corrected(subject) for subject in (states["failed"], "eve", states["unknown"])] == [202, 202, 422]
 
 
+@pytest.mark.about_the_store
 def test_exceeding_a_store_or_team_quota_returns_429_store_full(calls):
     calls.start(ONE_CALL, "", "--store-max-calls=3", "--store-team-max-calls=2", "--store-team-max-bytes=8KiB")
     assert calls.ends(calls.defer()) == ["succeeded"]

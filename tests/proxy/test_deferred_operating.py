@@ -14,6 +14,7 @@ from rig import ROOMY
 from upstream import window
 
 
+@pytest.mark.about_the_store
 def test_calls_are_listed_by_filter_and_page_and_cancelled_and_retried(calls):
     calls.start(ONE_CALL)
     done = calls.defer(tollgate_consumer="app")

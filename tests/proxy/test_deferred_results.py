@@ -45,6 +45,7 @@ def test_only_the_callers_team_and_administrators_reach_a_call(calls):
     assert proxy.call(f"/_calls/{done[:-1]}{int(done[-1] == '0')}", tollgate_token=own).status == 404
 
 
+@pytest.mark.about_the_store
 def test_results_expire_but_dead_letters_do_not(calls):
     proxy = calls.start(ROOMY, "", "--keep-results=1s", "--store-max-bytes=30KiB")
     calls.respond_with(400, 200)

@@ -3,6 +3,8 @@
 import threading
 import time
 
+import pytest
+
 from deferring import ONE_CALL
 from harness import eventually
 from rig import ONE_SLOT, ROOMY
@@ -190,6 +192,7 @@ def test_revoking_a_token_pauses_its_calls_until_the_team_resumes_them(calls):
     assert calls.ends(call, tollgate_token=new) == ["succeeded"]
 
 
+@pytest.mark.about_the_store
 def test_after_a_crash_a_safe_call_is_repeated_and_an_unsafe_one_waits_for_a_person(calls):
     calls.rig.hold_answers()
     calls.start()
@@ -206,6 +209,7 @@ def test_after_a_crash_a_safe_call_is_repeated_and_an_unsafe_one_waits_for_a_per
     assert calls.ends(unsafe) == ["succeeded"]
 
 
+@pytest.mark.about_the_store
 def test_calls_waiting_for_a_permit_during_a_crash_are_sent_after_restart(calls):
     proxy = calls.start(ONE_SLOT)
     holder = calls.rig.cluster.command("acquire", calls.rig.resource, "--lease=10m")["permit_id"]

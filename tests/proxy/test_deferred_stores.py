@@ -15,6 +15,7 @@ def stop(proxy):
     proxy.stop()
 
 
+@pytest.mark.about_the_store
 def test_the_store_holds_no_path_header_body_token_or_error_in_clear(calls, request):
     token = calls.rig.token("caller", "--resource=**", "--allow=permits")
     calls.vendor.script = lambda call: call.answer(b"private-response", 400, {"x-answer": "private-answer"})
@@ -32,6 +33,7 @@ def test_the_store_holds_no_path_header_body_token_or_error_in_clear(calls, requ
         assert secret.hex().encode() not in stored
 
 
+@pytest.mark.about_the_store
 def test_a_store_opens_only_with_its_key_in_any_encoding(calls):
     proxy = calls.start()
     call = calls.defer()

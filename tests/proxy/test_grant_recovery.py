@@ -27,6 +27,7 @@ def has_gauge(proxy, name, value):
     return f"tollgate_proxy_store_{name} {value}".encode() in proxy.watch("/metrics").body
 
 
+@pytest.mark.about_the_store
 def test_the_store_paused_flag_blocks_token_refreshes_until_an_operator_resumes_them(rig, crm, calls):
     crm.add_file("a")
     assert account(start(crm, calls), "a") == "a"

@@ -28,6 +28,7 @@ def share_of_the_rate(rig, *flags):
     return WINDOWS / (arrivals[-1] - arrivals[AMOUNT - 1])
 
 
+@pytest.mark.share_of_a_rate
 @pytest.mark.skipif(not LONG, reason=machine("it needs a quiet machine: just e2e-proxy"))
 def test_a_smaller_tolerance_uses_more_of_the_rate(rig):
     shares = {tolerance: share_of_the_rate(rig, f"--dispatch-tolerance={tolerance}") for tolerance in ("1m", "100ms", "20ms")}
