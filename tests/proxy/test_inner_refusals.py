@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from harness import eventually
+from harness import eventually, free_ports
 from processes import Cluster
 from rig import ONE_SLOT, ROOMY, Rig
 from upstream import window
@@ -194,7 +194,7 @@ header = [
 
 def test_headers_of_a_custom_preset_take_effect_whatever_their_names(tmp_path):
     (preset := tmp_path / "acme.toml").write_text(OWN_PRESET)
-    cluster = Cluster(tmp_path)
+    cluster = Cluster(tmp_path, free_ports(nodes=1))
     for node in cluster.nodes:
         node.environment = {"TOLLGATE_PRESETS": str(preset)}
     with cluster, Rig(cluster, tmp_path) as rig:

@@ -15,7 +15,7 @@ NAME = next(filter(shutil.which, ("chromium", "chromium-browser", "google-chrome
 
 
 class Browser:
-    """One page; a context manager."""
+    """One page at a time; a context manager."""
 
     def __init__(self, width=1280, height=800, dark=False):
         self.profile = tempfile.mkdtemp(prefix="tollgate-browser-")
@@ -34,13 +34,26 @@ class Browser:
         for end in (to_read, to_write, high_read, high_write):
             os.close(end)
         self.numbers, self.unread, self.session, self.problems = itertools.count(1), b"", None, []
-        page = next(of for of in self.send("Target.getTargets")["targetInfos"] if of["type"] == "page")
-        self.session = self.send("Target.attachToTarget", targetId=page["targetId"], flatten=True)["sessionId"]
+        self.width, self.height, self.dark = width, height, dark
+        self.attach(next(of for of in self.send("Target.getTargets")["targetInfos"] if of["type"] == "page"))
+
+    def replace_page(self):
+        """Closes the page, and opens a blank page without its session storage, scripts and problems."""
+        self.session = None
+        blank = self.send("Target.createTarget", url="about:blank")
+        self.send("Target.closeTarget", targetId=self.target)
+        self.attach(blank)
+        self.problems = []
+
+    def attach(self, page):
+        self.target = page["targetId"]
+        self.session = self.send("Target.attachToTarget", targetId=self.target, flatten=True)["sessionId"]
         for domain in ("Page", "Runtime", "Log"):
             self.send(f"{domain}.enable")
-        scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+        scheme = {"name": "prefers-color-scheme", "value": "dark" if self.dark else "light"}
         self.send("Emulation.setEmulatedMedia", features=[scheme])
-        self.send("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600)
+        size = {"width": self.width, "height": self.height}
+        self.send("Emulation.setDeviceMetricsOverride", **size, deviceScaleFactor=1, mobile=self.width < 600)
 
     def __enter__(self):
         return self
@@ -65,6 +78,8 @@ class Browser:
             if answer.get("id") == number:
                 assert "error" not in answer, answer
                 return answer["result"]
+            if answer.get("sessionId") != self.session:
+                continue  # A late event of a page that was closed.
             if answer.get("method") == "Runtime.exceptionThrown":
                 self.problems.append(answer["params"]["exceptionDetails"])
             if answer.get("method") == "Log.entryAdded" and answer["params"]["entry"]["level"] == "error":

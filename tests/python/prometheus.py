@@ -1,6 +1,7 @@
 """Prometheus and its tool on the metrics of a cluster; Debian's package `prometheus` has both."""
 
 import json
+import os
 import pathlib
 import shutil
 import subprocess
@@ -33,7 +34,8 @@ def series(node):
 
 def promtool(*args, text=None):
     """What the tool says; it must be content."""
-    done = subprocess.run(["promtool", *map(str, args)], input=text, capture_output=True, text=True, timeout=300)
+    environment = os.environ | {"GOGC": "800"}  # These runs are too short to need much garbage collection.
+    done = subprocess.run(["promtool", *map(str, args)], env=environment, input=text, capture_output=True, text=True, timeout=300)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
 

@@ -10,17 +10,25 @@ from tollgate.v1 import overview_pb2, overview_pb2_grpc, permit_pb2, resource_pb
 import browser
 from cluster import Cluster
 from conftest import daily, seconds, slots
+from harness import free_ports
 
 pytestmark = pytest.mark.skipif(browser.NAME is None, reason="chromium is missing: the dashboard is not tried")
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
-@pytest.fixture
-def page():
+@pytest.fixture(scope="module")
+def chromium():
     with browser.Browser() as opened:
         yield opened
-        assert not opened.problems
+
+
+@pytest.fixture
+def page(chromium):
+    yield chromium
+    problems = list(chromium.problems)
+    chromium.replace_page()
+    assert not problems
 
 
 def test_the_resource_page_lists_the_permits_that_hold_slots(cluster, create, page):
@@ -82,7 +90,7 @@ def until_text(page, selector, text):
 
 
 def test_every_view_shows_consistent_backlog_counts(page):
-    with Cluster() as cluster:
+    with Cluster(ports=free_ports(nodes=1)) as cluster:
         node = cluster.leader()
         requests = []
         for name in ("crm", "mail"):
@@ -304,7 +312,7 @@ def forget_failed_requests(page):
 
 
 def test_a_template_is_one_row_whose_page_finds_and_pauses_an_instance(page):
-    with Cluster() as cluster:
+    with Cluster(ports=free_ports(nodes=1)) as cluster:
         node = cluster.leader()
         template = resource_pb2.Resource(name="tenants/*", limits=[daily(10)])
         node.resources.CreateResource(resource_pb2.CreateResourceRequest(resource=template), timeout=30)

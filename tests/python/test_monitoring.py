@@ -79,7 +79,7 @@ class Fleet:
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Cluster() as running:
+    with Cluster().with_slow_heartbeats() as running:
         yield running
 
 
@@ -268,7 +268,8 @@ def test_every_query_of_the_grafana_dashboard_finds_something(cluster, fleet):
     stopped = threading.Event()
 
     def work():
-        while not stopped.is_set():
+        # Prometheus scrapes once a second, so more work would add nothing.
+        while not stopped.wait(0.5):
             fleet.work()
             fleet.acquire("vendor/paused")
             proxy.call("/503")

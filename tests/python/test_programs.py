@@ -19,7 +19,7 @@ import pytest
 from tollgate.v1 import permit_pb2, resource_pb2
 
 from cluster import Cluster, until_answered
-from harness import eventually
+from harness import eventually, free_ports
 from stub_worker import PATH, WAIT_S, Call, create_resource, held
 
 ROOT = pathlib.Path(__file__).parents[2]
@@ -27,6 +27,10 @@ PROTOS = [str(path) for path in ROOT.glob("proto/tollgate/v1/*.proto")]
 SETUP = pathlib.Path(__file__).parent / "languages"  # Which versions of the libraries the programs are built with.
 BUILD = ROOT / "target" / "languages"
 DONE = "call HubSpot now\n"
+# The optimising compiler and the concurrent collector would take more processor time than these short runs do.
+JVM_FLAGS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+# The same holds for optimising gRPC. The standard library keeps its flags, so that it comes from Go's cache.
+GO_FLAGS = ["-gcflags=google.golang.org/...=-N -l -dwarf=false", "-gcflags=golang.org/...=-N -l -dwarf=false", "-ldflags=-w"]
 
 
 @pytest.fixture(scope="module")
@@ -60,6 +64,7 @@ def build(language, *commands):
         if shutil.which(command[0]) is None:
             pytest.skip(f"{command[0]} is missing")
         environment = os.environ | {"GOBIN": str(directory / "bin"), "PATH": f"{directory}/bin:{os.environ['PATH']}"}
+        environment["MAVEN_OPTS"] = " ".join([*JVM_FLAGS, os.environ.get("MAVEN_OPTS", "")])
         built = subprocess.run(command, cwd=directory, capture_output=True, text=True, env=environment)
         if built.returncode != 0:
             output = built.stdout + built.stderr
@@ -97,10 +102,10 @@ def test_the_go_example_worker_runs(beside_dev):
     generate = [sys.executable, "-m", "grpc_tools.protoc", "-I", str(ROOT / "proto"), "--go_out=.", "--go-grpc_out=."]
     directory = build(
         "go",
-        ["go", "install", "google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11"],
-        ["go", "install", "google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2"],
+        # The generators are tools in go.mod, so they share one compiled version of protobuf with the worker.
+        ["go", "install", *GO_FLAGS, "tool"],
         [*generate, *PROTOS],
-        ["go", "build", "-o", "worker", "."],
+        ["go", "build", *GO_FLAGS, "-o", "worker", "."],
     )
     check(beside_dev(str(directory / "worker")))
 
@@ -115,8 +120,7 @@ def worker(request):
     (sources / "java").mkdir(exist_ok=True)
     shutil.copy(SETUP / "java" / "Worker.java", sources / "java")
     directory = build("java", ["mvn", "--quiet", "--batch-mode", "compile"])
-    # The optimising compiler would take more processor time than these short runs do.
-    return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{directory}/target/classes:{directory}/target/dependency/*", "Worker"]
+    return ["java", *JVM_FLAGS, "-cp", f"{directory}/target/classes:{directory}/target/dependency/*", "Worker"]
 
 
 @pytest.fixture(scope="module")
@@ -142,7 +146,7 @@ def test_a_worker_stops_its_call_when_its_lease_is_lost(scenarios, scenario):
 
 
 def test_a_worker_keeps_its_slot_only_if_the_vendor_may_still_be_working(worker):
-    with Cluster() as cluster, socket.socket() as closed:
+    with Cluster(ports=free_ports(nodes=1)) as cluster, socket.socket() as closed:
         create_resource(cluster, "vendor/broken", lease=300)
         closed.bind(("127.0.0.1", 0))
         environment = os.environ | {"TOLLGATE_NODES": cluster.leader().client, "VENDOR_TOKEN": "token"}
@@ -206,7 +210,7 @@ def outlast_a_lease(worker, failure):
 
 
 def end_the_permit(worker):
-    with Cluster() as cluster:
+    with Cluster(ports=free_ports(nodes=1)) as cluster:
         create_resource(cluster, "vendor/slow")
         call = cluster.enter_context(Call(worker, cluster.nodes, "vendor/slow"))
         call.wait_for_request()

@@ -1,7 +1,5 @@
 """The cluster of tests/harness, with a client that administers it."""
 
-import time
-
 import harness
 
 import tollgate_client as tollgate
@@ -38,8 +36,4 @@ class Cluster(harness.Cluster):
         return self.client.request("ResourceService/GetResourceUsage", {"name": name}, idempotent=True).get("held", [])
 
     def wait_for(self, condition):
-        end = time.monotonic() + PATIENCE
-        while not (value := condition()):
-            assert time.monotonic() < end, "it never came"
-            time.sleep(0.02)
-        return value
+        assert harness.eventually(condition, PATIENCE), "it never came"

@@ -1,3 +1,5 @@
+import gc
+
 import pytest
 from cluster import Cluster
 from fake import Fake
@@ -6,6 +8,14 @@ from harness.skips import pytest_terminal_summary  # noqa: F401
 import tollgate_client as tollgate
 from tollgate_client.engine import grant
 from tollgate_client.engine.tries import Tries
+
+# Importing the SDKs creates so many objects that the default threshold spends a third of that time on garbage collection.
+gc.set_threshold(50_000)
+
+
+def pytest_collection_finish():
+    """Keeps the imported SDKs out of later collections, which would stall the clients' threads."""
+    gc.freeze()
 
 
 @pytest.fixture(params=["stream", "single-requests"])
@@ -48,5 +58,5 @@ def three_tries(monkeypatch):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """Three real nodes. Few modules need them, and idle nodes use processor time."""
-    with Cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster")).with_slow_heartbeats() as cluster:
         yield cluster

@@ -67,7 +67,7 @@ class HubSpotAndOpenAI(BaseHTTPRequestHandler):
 @pytest.fixture(scope="module")
 def own_cluster(tmp_path_factory):
     """A cluster of its own, because the pages name their resources."""
-    with Cluster(tmp_path_factory.mktemp("guide")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("guide")).with_slow_heartbeats() as cluster:
         cluster.define("hubspot/acme", slots=5)
         command = [os.environ["TOLLGATE"], "resource", "--nodes", cluster.addresses, "apply", "-f", "-"]
         subprocess.run(command, input="\n".join(code_blocks(GUIDE, "toml")), text=True, check=True)

@@ -4,11 +4,20 @@ import threading
 import time
 
 import httpx
+import pytest
+from cluster import Cluster
 from vendor import Vendor
 
 import tollgate_client as tollgate
 
 WORKERS, CALLS, SLOTS, KILLS = 30, 12, 25, 3
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """These nodes have the default election timeout, so they elect a leader before the killed node is back."""
+    with Cluster(tmp_path) as cluster:
+        yield cluster
 
 
 def test_calls_continue_when_leaders_are_killed(cluster):

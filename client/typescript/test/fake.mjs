@@ -362,9 +362,9 @@ export async function collectGarbage() {
   }
 }
 
-/** Computes, as parsing a large file does. */
+/** Blocks the event loop, as parsing a large file does, but leaves the processor to other tests. */
 export function compute(milliseconds) {
-  for (const ends = performance.now() + milliseconds; performance.now() < ends; );
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, milliseconds);
 }
 
 /** A vendor that answers as `answers` says, one after the other, the last of them for ever. */
