@@ -100,9 +100,9 @@ func TestAWrongNodeAddressFailsFastWithAHint(t *testing.T) {
 			t.Fatal(err)
 		}
 		spawn(&cases, func() {
-			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			_, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Minute})
+			_, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Hour})
 			if !hasReason(err, "UNREACHABLE") || !strings.Contains(err.Error(), wrong.cure) {
 				t.Error(what, err)
 			}

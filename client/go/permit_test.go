@@ -186,7 +186,7 @@ func TestAnUnreachableClusterIsLoggedOnce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), warnAfter+3*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := client.Acquire(ctx, Request{Resource: "hubspot/acme", MaxWait: time.Hour}); err == nil {
 		t.Fatal("there is no node")

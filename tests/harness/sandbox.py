@@ -12,9 +12,12 @@ from pathlib import Path
 import pytest
 
 from .skips import machine
+from .waiting import PATIENCE_S, eventually
 
 ROOT = Path(__file__).parents[2]
-TIMEOUT_S = 60
+
+# This only ends a command that hangs. A script may first have to compile a large SDK, on a machine that is busy with builds.
+TIMEOUT_S = 300
 
 
 def blocks(page: str) -> list[tuple[str, str]]:
@@ -96,11 +99,12 @@ class Sandbox(ExitStack):
                 stderr=output,
             )
         self.callback(stop, server)
-        deadline = time.monotonic() + TIMEOUT_S
-        while self.run(f"LOG={log}; {ready}").returncode != 0:
+
+        def is_ready() -> bool:
             assert server.poll() is None, f"{command}\n{log.read_text()}"
-            assert time.monotonic() < deadline, f"{command}\n{log.read_text()}"
-            time.sleep(0.05)
+            return self.run(f"LOG={log}; {ready}").returncode == 0
+
+        assert eventually(is_ready, TIMEOUT_S), f"{command}\n{log.read_text()}"
         return server
 
     def start_proxy(self, command: str) -> subprocess.Popen[bytes]:
@@ -111,4 +115,4 @@ class Sandbox(ExitStack):
 def stop(server: subprocess.Popen[bytes]) -> None:
     """Stops a server in order. After SIGKILL, the nodes of `tollgate dev` would keep running."""
     server.terminate()
-    server.wait(TIMEOUT_S)
+    server.wait(PATIENCE_S)

@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -206,6 +207,8 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
         return json.loads(answer.body).get("state")
 
     rig.callback(rig.threads.shutdown, wait=False, cancel_futures=True)
+    disturbance_ended = threading.Event()
+    rig.callback(disturbance_ended.set)
 
     def reach_account(place, tenant):
         answers = []
@@ -214,6 +217,10 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
             answers.append(account(proxies[place], tenant))
             return answers[-1] == tenant
 
+        # Calls continue during a restart or a switchover, but their timeout starts after it.
+        while not disturbance_ended.is_set():
+            if eventually(attempt, patience_s=1):
+                return
         assert eventually(attempt), (tenant, answers[-3:], listed(proxies[place])[tenant], ask("/report"))
 
     def move_from_sqlite():
@@ -253,9 +260,11 @@ def test_200_oauth_grants_survive_restarts_and_a_database_switchover(rig, postgr
     primary.run("pg_dump", primary.url(), "--file=dump.sql")
     for number, disturb in enumerate([restart, switch_over], 1):
         ask("/expire")
+        disturbance_ended.clear()
         calls = [rig.later(reach_account, place, tenant) for tenant in tenants for place in (0, 1)]
         assert eventually(lambda number=number: ask("/report")["refreshes"] > 200 * number + 20)
         disturb()
+        disturbance_ended.set()
         for call in calls:
             call.result()
     drill(primary.directory / "dump.sql")

@@ -6,12 +6,14 @@ import shutil
 
 import pytest
 
+from harness import run
 from harness.sandbox import ROOT, Sandbox
 from vendors.fixed_url import CALLS_PER_S, FORWARD_PROXY_PORT, OWNER_PAGES
 from vendors.vendor import TOKEN
 
 PROGRAMS = ROOT / "tests/proxy/programs"
 NODE = ROOT / "target/tools/node22/bin/node"
+GO_PROGRAM = f"go run {PROGRAMS}/get.go"
 CALLS = 2 * CALLS_PER_S + 1
 URLS = " ".join(f"https://api.hubapi.com/crm/v3/objects/contacts/{number}" for number in range(CALLS))
 CURL = 'curl -sS -H "authorization: Bearer $API_KEY"'
@@ -46,7 +48,7 @@ def summary(calls):
         CURL,
         *(f"python {PROGRAMS}/get.py {library}" for library in ("requests", "httpx", "aiohttp")),
         *(f"{NODE} --no-warnings {PROGRAMS}/get.mjs {library}" for library in ("fetch", "axios", "old-axios")),
-        f"go run {PROGRAMS}/get.go",
+        GO_PROGRAM,
         f"java -XX:TieredStopAtLevel=1 {PROGRAMS}/Get.java",
     ],
     ids=["curl", "requests", "httpx", "aiohttp", "fetch", "axios", "old-axios", "go", "java"],
@@ -54,6 +56,9 @@ def summary(calls):
 def test_a_program_stays_within_the_limit_and_reaches_other_hosts_as_before(sandbox, program):
     if not shutil.which(program.split()[0], path=sandbox.environment["PATH"]):
         pytest.skip(f"{program.split()[0]} is missing")
+    if program == GO_PROGRAM:
+        # With an empty cache, Go compiles its standard library first, which must not count against the command's timeout.
+        run("go", "build", "net/http")
     before = sandbox.network_log.read_text()
     output = sandbox.check(f"{USERS_NETWORK} tollgate run hubspot/acme -- {program} {URLS} https://other.example/")
     assert sorted(map(int, re.findall(r'"id": "(\d+)"', output))) == list(range(CALLS)), output

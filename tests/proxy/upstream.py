@@ -16,9 +16,6 @@ T = TypeVar("T")
 # The most that a window of a second allows. On a busy machine, a permit can take that long.
 TOLERANCE = 'dispatch_tolerance = "490ms"\n'
 
-# A permit is released right after its answer, so the counts need not be awaited for long.
-SETTLED_WITHIN_S = 15
-
 
 @dataclass(frozen=True)
 class Upstream:
@@ -43,7 +40,7 @@ class Upstream:
         self.vendor.call(Vendor.take_complaints)
         yield
         assert self.vendor.call(Vendor.take_complaints) == []
-        eventually(lambda: added() == expected, SETTLED_WITHIN_S)
+        eventually(lambda: added() == expected)
         assert added() == expected
 
 

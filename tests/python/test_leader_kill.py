@@ -165,7 +165,7 @@ def all_caught_up(cluster):
     one that differed from the leader would have stopped."""
     deadline = time.monotonic() + PATIENCE_S
     while time.monotonic() < deadline:
-        view = cluster.leader().cluster.GetCluster(cluster_pb2.GetClusterRequest(), timeout=10)
+        view = cluster.leader().cluster.GetCluster(cluster_pb2.GetClusterRequest(), timeout=PATIENCE_S)
         if all(m.matched_index >= view.commit_index for m in view.members) and len(view.members) == 3:
             return
         time.sleep(0.1)

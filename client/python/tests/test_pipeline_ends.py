@@ -45,7 +45,7 @@ def test_the_source_is_read_in_the_callers_thread(client):
 
 
 def test_a_short_look_ahead_does_not_reduce_concurrency(client):
-    together = threading.Barrier(8, timeout=20)
+    together = threading.Barrier(8, timeout=60)
     assert tollgate.Pipeline(client, "a", lambda *_: together.wait(), concurrency=8, look_ahead=1).run(range(8)).done == 8
 
 

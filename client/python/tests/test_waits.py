@@ -54,7 +54,7 @@ def test_after_a_late_permit_a_full_subject_does_not_block_other_requests(node, 
         other._cluster = client._cluster
         full = [asyncio.ensure_future(other.permit("a", subject="full", max_wait=3600)) for _ in range(int(FIRST))]
         await asyncio.sleep(0)
-        await asyncio.wait_for(other.permit("a", **options), 20)
+        await asyncio.wait_for(other.permit("a", **options), 60)
         assert not any(task.done() for task in full)
 
     asyncio.run(run())
@@ -121,6 +121,6 @@ def test_close_ends_a_request_whose_denial_has_just_arrived(node):
         node.wait_for(lambda: node.calls and not client._cluster.background.waiting)
         thread.wait(client._close())
         with pytest.raises(tollgate.Stopped):
-            await asyncio.wait_for(asking, 20)
+            await asyncio.wait_for(asking, 60)
 
     asyncio.run(run())

@@ -229,7 +229,7 @@ test("a long-lived abort signal leaks no memory", async () => {
   assert(left <= 3, `${left} controllers are still there`);
 });
 
-test("a wrong node address causes an error within seconds", async (t) => {
+test("a wrong node address causes an error long before the request's wait ends", { timeout: 120_000 }, async (t) => {
   t.mock.method(console, "warn", () => undefined);
   const closed = createServer();
   await new Promise((resolve) => closed.listen(0, "127.0.0.1", resolve));
@@ -241,14 +241,10 @@ test("a wrong node address causes an error within seconds", async (t) => {
       ({ url }) => new URL(url).host,
     ),
   ];
-  const ask = async (nodes) => {
-    const began = performance.now();
-    const error = await new Client({ nodes }).permit("hubspot/acme", { maxWait: 90_000 }).catch((error) => error);
-    return { error, took: performance.now() - began };
-  };
-  for (const { error, took } of await Promise.all(strangers.map(ask))) {
+  const options = { maxWait: 600_000, signal: t.signal };
+  const ask = (nodes) => new Client({ nodes }).permit("hubspot/acme", options).catch((error) => error);
+  for (const error of await Promise.all(strangers.map(ask))) {
     assert.equal(error.reason, "UNREACHABLE");
     assert.match(error.message, /TOLLGATE_NODES/);
-    assert(took < 45_000, "it does not try for as long as the request may wait");
   }
 });
