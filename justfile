@@ -17,13 +17,16 @@ verify:
     tests/python/run
     cargo deny check
 
-# Runs the Rust suites that `cargo test` leaves out for their length: the command line, fleets, overload and faults
-test-long *ARGS:
-    cargo test --workspace --test cli --test fleet --test overload --test vendor --test vendors --test wire --test torture {{ ARGS }}
+# Runs the Rust suites that `cargo test` leaves out for their length: the command line, simulations, fleets and faults
+test-long:
+    cargo test --workspace --tests -- --ignored --skip on_postgres
+    cargo test -p tollgate-server -p workspace-hack -p tollgate-sim -p tollgate-e2e --lib --bin torture
+    cargo test --workspace --test cli --test conformance --test high_concurrency --test replica --test simulation --test vendors
+    TOLLGATE_TEST_ALL=1 cargo test --workspace --test e2e -- --test-threads 1
 
 # Regenerates the Rust types after you change a .proto file
 proto:
-    TOLLGATE_GENERATE=1 cargo test --package tollgate-proto --test generated
+    cargo run --package tollgate-protogen --features compiler -- proto/src/generated
 
 # Formats, and applies clippy's automatic fixes
 fix:
@@ -38,7 +41,7 @@ demo *ARGS:
 e2e *ARGS:
     cargo build --profile production --workspace --bins
     TOLLGATE_E2E_LONG=1 TOLLGATE="$PWD/target/production/tollgate" TOLLGATE_CREW="$PWD/target/production/crew" \
-        cargo test --workspace --test vendor -- --include-ignored --nocapture --test-threads 1 {{ ARGS }}
+        cargo test --workspace --test e2e vendor:: -- --include-ignored --nocapture --test-threads 1 {{ ARGS }}
 
 # Builds a static Linux binary with musl, and packs it into target/dist: archive, Debian package, wheel and OCI image (`--help`)
 dist *ARGS:
@@ -47,11 +50,11 @@ dist *ARGS:
 # Checks for minutes that 200 careless workers get 98 % of a vendor's rate through two proxies, while the leader and a proxy are killed
 e2e-proxy:
     [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
-    TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -n 0 -s test_workers.py test_slow_vendor.py
+    TOLLGATE_TEST_ALL=1 TOLLGATE_E2E_LONG=1 TOLLGATE="${TOLLGATE:-target/release/tollgate}" tests/proxy/run -n 0 -s test_workers.py test_slow_vendor.py
 
-# Runs what CI runs
-ci:
-    bash .ci/run
+# Runs what CI runs; --all adds packages, networks, macOS and the shares of a rate
+ci *ARGS:
+    bash .ci/run {{ ARGS }}
 
 # Kills leaders with kill -9 under load from Python clients
 kill-leaders COUNT="10":
@@ -144,7 +147,7 @@ bench-idle:
 
 # Cost of a permit in Python, TypeScript, Go and Rust, compared with a plain GET
 bench-clients:
-    cargo build --release --workspace --bin tollgate --example client-cost
+    cargo build --release --workspace --bin tollgate --bin client-cost
     tools/bench/clients/run
 
 # How much of a vendor's rate workers get, for each kind of limit; then buckets again, on disks that take 20 ms longer for a sync
@@ -174,8 +177,7 @@ seeded-bugs *ARGS:
 # Runs the property tests with more cases, from a fresh seed or the one you give
 properties SEED=`date +%s`:
     PROPTEST_RNG_SEED={{ SEED }} PROPTEST_CASES=2000 PROPTEST_MAX_GLOBAL_REJECTS=100000 \
-        cargo test --workspace --lib --test counters --test restore --test garbage --test history \
-        --test bodies --test reading --test routes
+        cargo test --workspace --lib --test limiter --test nodes --test history --test presets -- --include-ignored --skip on_postgres
 
 # Fuzzes each parser for five minutes, or as you say (`just fuzz 60 json go`); needs a C++ compiler and Go
 fuzz *ARGS:
@@ -183,6 +185,7 @@ fuzz *ARGS:
 
 # Runs the checks that are too slow for every change: use it before a release and after changes to the core
 nightly:
+    just ci --all
     just properties
     just fuzz
     just simulate --seeds 30000 --keep-going
@@ -203,4 +206,4 @@ nightly-packages:
 
 # Runs the limiter's tests in seconds: fewer cases per property, and without the tests that fill its tables
 limiter:
-    PROPTEST_CASES=8 cargo test --package tollgate-limiter --lib --test counters --test scripts
+    PROPTEST_CASES=8 cargo test --package tollgate-limiter --lib --test limiter -- --skip bounds:: --skip restore::

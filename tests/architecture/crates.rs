@@ -23,7 +23,7 @@ pub enum CrateGroup {
     Program,
     /// A vendor for the demo and the tests. It verifies the limiter, so it shares no code with it.
     MockVendor,
-    /// Tests, which may use everything and which nothing uses.
+    /// Tests and build tools, which may use everything and which nothing uses.
     Tests,
 }
 
@@ -38,7 +38,7 @@ impl CrateGroup {
             ["server", "proxy", _] => CrateGroup::Proxy,
             ["server", "commands", _] => CrateGroup::Commands,
             ["tools", "mock-vendor"] => CrateGroup::MockVendor,
-            ["tests", _] | ["client", "conformance"] => CrateGroup::Tests,
+            ["tests" | "tools", _] | ["client", "conformance"] => CrateGroup::Tests,
             _ => panic!("{directory} belongs to no group of crates"),
         }
     }

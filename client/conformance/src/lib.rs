@@ -2,7 +2,7 @@
 //! test it against three real nodes and a vendor that refuses every call beyond its limits.
 //!
 //! ```sh
-//! cargo build --workspace --profile test --example rust-adapter --bin tollgate
+//! cargo build
 //! cargo test --workspace --test conformance                              # the Rust client
 //! ADAPTER="python adapter.py" cargo test --workspace --test conformance   # `;` separates several adapters
 //! SCENARIO="streamed crowd" cargo test --workspace --test conformance    # scenarios with one of these words in their name

@@ -16,8 +16,8 @@ use tollgate_client::{
         cluster_service_client::ClusterServiceClient, permit_service_client::PermitServiceClient,
     },
 };
-use tollgate_e2e::{http, samples::unlimited_resource};
-use tollgate_kit::{Processes, WAIT_TIMEOUT};
+use tollgate_e2e::http;
+use tollgate_kit::{Processes, WAIT_TIMEOUT, samples::unlimited_resource};
 use tonic::transport::{Channel, Endpoint};
 
 const RESOURCE: &str = "vendor/idle";

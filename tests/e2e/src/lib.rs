@@ -4,6 +4,5 @@ pub mod fleet;
 pub mod http;
 pub mod http2;
 pub mod machine;
-pub mod samples;
 pub mod torture;
 pub mod worker_fleet;

@@ -40,6 +40,11 @@ pub fn is_full_run() -> bool {
     env::var_os("TOLLGATE_E2E_LONG").is_some()
 }
 
+/// Whether tests judge how much of a limit was used. That needs a quiet machine, which `.ci/run --all` provides.
+pub fn judges_shares() -> bool {
+    env::var_os("TOLLGATE_TEST_ALL").is_some() || is_full_run()
+}
+
 /// Returns whether the trial met its bounds in one of its tries. `false` means that the machine stalled in every try.
 ///
 /// # Panics

@@ -17,7 +17,7 @@ pub fn server() -> Result<PathBuf, String> {
     // Look beside this program, and one directory up, because cargo puts tests into `deps` below the binaries.
     let candidates = this.ancestors().skip(1).take(2).map(|directory| directory.join("tollgate"));
     candidates.into_iter().find(|path| path.is_file()).ok_or_else(|| {
-        format!("there is no server beside {}: run `cargo build --workspace --profile test`, or set {SERVER_VARIABLE}", this.display())
+        format!("there is no server beside {}: run `cargo build`, or set {SERVER_VARIABLE}", this.display())
     })
 }
 

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::mpsc,
+    sync::{Arc, mpsc},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -32,7 +32,7 @@ use tollgate_server::{
 };
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{Addresses, WAIT_TIMEOUT};
+use crate::{Addresses, WAIT_TIMEOUT, turn::Turn};
 
 /// The shutdown signal for a node.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,6 +48,7 @@ pub struct Cluster {
     directory: TempDir,
     members: BTreeMap<NodeId, Member>,
     running: BTreeMap<NodeId, RunningNode>,
+    _turn: Arc<Turn>,
 }
 
 struct RunningNode {
@@ -69,9 +70,10 @@ impl Cluster {
 
     /// A new cluster of nodes 1 to `count`, which the test starts one by one.
     pub fn stopped(count: u64) -> Cluster {
+        let turn = Turn::take();
         let members = (1..=count).map(|id| (id, free_member(id))).collect();
         let directory = tempfile::tempdir().expect("a temporary directory");
-        Cluster { directory, members, running: BTreeMap::new() }
+        Cluster { directory, members, running: BTreeMap::new(), _turn: turn }
     }
 
     /// Starts a node that is not running, with the data that it has.

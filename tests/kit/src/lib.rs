@@ -9,6 +9,8 @@ mod cluster;
 mod ports;
 mod process;
 mod processes;
+pub mod samples;
+mod turn;
 
 use std::time::Duration;
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tollgate_net::open_files;
 
 const FIRST_PORT: u32 = 10_000;
 const PORT_COUNT: u32 = 21_000;
@@ -19,7 +20,7 @@ const PORT_COUNT: u32 = 21_000;
 const BLOCK: [u16; 13] = [0, 1, 2, 3, 4, 5, 7, 10, 11, 12, 20, 21, 22];
 const BLOCK_LENGTH: u32 = 30;
 
-/// Older claims are dropped, because a process may be allowed only 1,024 descriptors.
+/// Older claims are dropped beyond this number, or when they take an eighth of the files that may be open.
 const CLAIMS_MAX: usize = 32 * BLOCK.len();
 
 /// One free port.
@@ -48,7 +49,8 @@ fn claim_next(offsets: &[u16], step: u32) -> u16 {
             for claim in claimed {
                 claims.push_front(claim);
             }
-            claims.truncate(CLAIMS_MAX);
+            let files = open_files::raise_limit().unwrap_or(u64::MAX);
+            claims.truncate(CLAIMS_MAX.min((files / 8) as usize));
             return base;
         }
     }

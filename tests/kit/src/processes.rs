@@ -5,6 +5,7 @@ use std::{
     env, fs,
     path::PathBuf,
     process::{Command, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,7 +13,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tollgate_client::Client;
 
-use crate::{Addresses, Process, WAIT_TIMEOUT, binary};
+use crate::{Addresses, Process, WAIT_TIMEOUT, binary, turn::Turn};
 
 /// The library that delays syncs. The nodes preload it if the cluster's directory has it.
 const SLOW_SYNC: &str = "slow_sync.so";
@@ -27,6 +28,7 @@ pub struct Processes {
     running: BTreeMap<u64, Process>,
     /// Further flags of each node.
     flags: &'static [&'static str],
+    _turn: Arc<Turn>,
 }
 
 impl Processes {
@@ -56,8 +58,9 @@ impl Processes {
     }
 
     async fn start_in(directory: TempDir, count: u64, flags: &'static [&'static str]) -> Processes {
+        let turn = Turn::take();
         let addresses = (1..=count).map(|id| (id, Addresses::free())).collect();
-        let mut processes = Processes { directory, addresses, running: BTreeMap::new(), flags };
+        let mut processes = Processes { directory, addresses, running: BTreeMap::new(), flags, _turn: turn };
         (1..=count).for_each(|id| processes.restart(id));
         processes.leader().await;
         processes

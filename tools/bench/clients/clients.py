@@ -39,7 +39,7 @@ def programs(directory: Path) -> Iterator[tuple[str, str, list[object]]]:
     if shutil.which("go"):
         run("go", "build", "-C", HERE / "go", "-buildvcs=false", "-o", directory / "go-program")
         yield "Go", "net/http", [directory / "go-program"]
-    rust = Path(os.environ.get("RUST_PROGRAM") or TARGET / "release/examples/client-cost").resolve()
+    rust = Path(os.environ.get("RUST_PROGRAM") or TARGET / "release/client-cost").resolve()
     if os.access(rust, os.X_OK):
         yield "Rust", "reqwest", [rust]
 

@@ -50,8 +50,8 @@ def worker_command(mode: Mode) -> list[str]:
             return [str(TARGET / "fleet-worker-go")]
         case Mode.RUST:
             # The worker is nearly idle, so it can share the dependencies of the tests instead of needing an optimised build.
-            run("cargo", "build", f"--manifest-path={ROOT}/Cargo.toml", "--workspace", "--profile=test", "--example=fleet-worker")
-            return [str(TARGET / "debug/examples/fleet-worker")]
+            run("cargo", "build", f"--manifest-path={ROOT}/Cargo.toml", "--workspace", "--bin=fleet-worker")
+            return [str(TARGET / "debug/fleet-worker")]
         case _:
             return [python_with_client(), str(WORKERS / "python.py")]
 

@@ -48,6 +48,10 @@ pub async fn serve(mut listener: TcpListener, address: SocketAddr, vendor: Arc<V
             () = accept(&listener, &vendor) => {}
         }
         drop(listener);
+        // macOS ignores connections to a reserved port, and refuses them only at a free port.
+        if cfg!(target_os = "macos") {
+            vendor.wait_until_accepting().await;
+        }
         let reserved = reserve_port(address).await;
         vendor.wait_until_accepting().await;
         listener = reserved.listen(BACKLOG).expect("the port is this vendor's");

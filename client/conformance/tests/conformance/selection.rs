@@ -82,10 +82,7 @@ pub fn adapters() -> Vec<String> {
     if let Ok(commands) = env::var("ADAPTER") {
         return commands.split(';').map(str::to_owned).collect();
     }
-    // Go up from this test's binary in `deps/` to the sibling directory `examples/`.
-    let built = env::current_exe().unwrap().ancestors().nth(2).unwrap().join("examples/rust-adapter");
-    assert!(built.is_file(), "build it first: cargo build --workspace --profile test --example rust-adapter");
-    vec![built.to_str().unwrap().to_owned()]
+    vec![env!("CARGO_BIN_EXE_rust-adapter").to_owned()]
 }
 
 /// Whether the name of a file in the adapter's command begins with the client's name, as `node adapters/typescript.mjs` does for

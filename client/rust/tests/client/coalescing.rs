@@ -177,7 +177,7 @@ async fn other_callers_do_not_repeat_a_non_idempotent_call_with_an_unknown_outco
     // Give that marker to the next caller, which must fail without calling the vendor.
     let marker = last_published_result(&node).unwrap();
     node.on_acquire(move |_, _| Ok(shared_result_response(&marker)));
-    let work = |_| async { panic!("the call must not be repeated") as Result<(Answer, Vec<u8>), Answer> };
+    let work = async |_| -> Result<(Answer, Vec<u8>), Answer> { panic!("the call must not be repeated") };
     let error = limiter.share(request(), WEEK, work).await.unwrap_err();
     assert!(matches!(error, CallError::MadeBefore), "{error:?}");
 }

@@ -7,7 +7,7 @@ use tokio::{
     net::TcpListener,
     time::Instant,
 };
-use tollgate_client::{Answer, CALL_WAIT_DEFAULT, CallError, Client, Error, Limiter, v1::AddMemberRequest};
+use tollgate_client::{Answer, CallError, Client, Error, Limiter, v1::AddMemberRequest};
 use tonic::{Code, Status};
 
 use crate::fake_node::{
@@ -155,14 +155,12 @@ async fn a_connection_error_names_the_address() {
 #[tokio::test]
 async fn a_call_fails_early_if_no_node_has_ever_responded() {
     let client = Client::connect([closed_address().await]).unwrap();
-    let limiter = Limiter::new(client);
-    let start = Instant::now();
-    let result = limiter.call("r", |_| async { Ok::<_, Answer>(Answer::new(200)) }).await;
+    // If the cluster had responded before, the client would retry for this whole wait.
+    let limiter = Limiter::new(client).wait_up_to(Duration::from_secs(3_600));
+    let call = limiter.call("r", |_| async { Ok::<_, Answer>(Answer::new(200)) });
+    let result = tokio::time::timeout(Duration::from_secs(60), call).await.expect("an early failure");
     let error = result.unwrap_err().to_string();
     assert!(error.contains("TOLLGATE_NODES"), "{error}");
-
-    // If the cluster had responded before, the client would retry for 100 s.
-    assert!(start.elapsed() < CALL_WAIT_DEFAULT / 2);
 }
 
 #[tokio::test]

@@ -3,13 +3,8 @@
 
 use std::io;
 
-use rustix::{
-    io::Errno,
-    process::{Resource, Rlimit, getrlimit, setrlimit},
-};
-
-/// The limit to try if the system refuses its hard limit, as macOS does with an infinite one.
-const FALLBACK_LIMIT: u64 = 10_240;
+use rustix::io::Errno;
+use tollgate_net::open_files;
 
 /// An upper bound of the files that the forwarder needs without any call.
 const OWN_FILES: u64 = 32;
@@ -20,14 +15,8 @@ const MINIMUM_SHARE_DIVISOR: u64 = 64;
 /// Raises this process's limit as far as possible. Returns how many files are left for connections to the Tollgate proxy when the
 /// program uses all of its own, or `None` if there is no limit.
 pub fn raise_limit() -> Option<u64> {
-    let inherited = getrlimit(Resource::Nofile);
-    let program_limit = inherited.current?;
-    for wanted in [inherited.maximum, Some(FALLBACK_LIMIT.max(program_limit))] {
-        if setrlimit(Resource::Nofile, Rlimit { current: wanted, ..inherited }).is_ok() {
-            break;
-        }
-    }
-    let limit = getrlimit(Resource::Nofile).current?;
+    let program_limit = open_files::limit()?;
+    let limit = open_files::raise_limit()?;
     // Each of the program's files may be a connection to the forwarder, which takes a file here too.
     let spare = limit.saturating_sub(program_limit + OWN_FILES);
     Some(spare.max(limit / MINIMUM_SHARE_DIVISOR))

@@ -13,7 +13,6 @@ use std::{io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::{Stream, stream};
 use prometheus_client::metrics::counter::Counter;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
@@ -25,6 +24,7 @@ use self::{
     limiter::{ConnectionLimiter, ConnectionSlot},
     token_slot::TokenSlot,
 };
+use crate::open_files;
 
 /// File descriptors that client connections may not use, because the Raft log, snapshots and connections to other nodes need
 /// them.
@@ -46,7 +46,7 @@ pub struct Bounds {
 impl Bounds {
     /// Lowers the bounds to fit the process's file descriptor limit. First raises the soft limit to the hard limit.
     pub fn capped_by_file_limit(self) -> Bounds {
-        let connections_max = match raise_file_limit() {
+        let connections_max = match open_files::raise_limit() {
             // Set the reserved descriptors aside, but leave at least half of a low limit for connections.
             Some(files) => files.saturating_sub(FILES_RESERVED).max(files / 2),
             // The process has no limit.
@@ -56,19 +56,6 @@ impl Bounds {
         Bounds {
             connections: self.connections.min(connections_max),
             per_address: self.per_address.min(connections_max),
-        }
-    }
-}
-
-/// Tries to raise the soft limit of open files to the hard limit. Returns the limit that then applies, if there is one.
-fn raise_file_limit() -> Option<u64> {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, ..limit };
-    match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum,
-        Err(error) => {
-            warn!(%error, "cannot raise the limit of open files");
-            limit.current
         }
     }
 }

@@ -15,6 +15,7 @@ pub mod grpc;
 pub mod headers;
 pub mod http_client;
 pub mod logging;
+pub mod open_files;
 pub mod port_labels;
 pub mod ports;
 pub mod secret;

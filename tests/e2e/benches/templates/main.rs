@@ -17,11 +17,11 @@ use tollgate_client::{
     Client,
     v1::{Resource, limit::Kind},
 };
-use tollgate_e2e::{
-    http,
+use tollgate_e2e::http;
+use tollgate_kit::{
+    Processes, binary, free_port,
     samples::{seconds, unlimited_resource},
 };
-use tollgate_kit::{Processes, binary, free_port};
 use tollgate_vendors::preset::Presets;
 
 const TENANTS: usize = 10_000;

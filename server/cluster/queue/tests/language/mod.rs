@@ -17,7 +17,7 @@
 //! | `propose RESOURCE`, `applied RESOURCE`         | a proposal for the resource is in flight, or was applied |
 //! | `who RESOURCE`                                 | lists the waiting requests by consumer                     |
 
-#[path = "../../../limiter/tests/language/parse.rs"]
+#[path = "../../../limiter/tests/limiter/language/parse.rs"]
 mod parse;
 mod show;
 

@@ -1,6 +1,7 @@
 //! Malformed Raft messages must not cause a panic, change the state, or keep the cluster from serving. A heartbeat that commits
 //! missing entries stops the node with an error, as the loss of a disk would.
 
+use protobuf::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use tollgate_limiter::Limiter;
 use tollgate_replica::{handle::PeerEvent, machine::Machine, members::Members, replica::Event};
@@ -165,4 +166,13 @@ fn malformed_raft_messages_do_not_change_the_state() {
         cluster.acquire_permit();
         cluster.assert_converges();
     }
+}
+
+#[test]
+fn an_unknown_type_of_message_or_entry_is_a_decoding_error() {
+    // The type is field 1 of both messages, and the tag of that varint is 8.
+    assert_eq!(Message::parse_from_bytes(&[8, 3]).unwrap().msg_type, MessageType::MsgAppend);
+    assert!(Message::parse_from_bytes(&[8, 99]).is_err());
+    assert_eq!(Entry::parse_from_bytes(&[8, 1]).unwrap().entry_type, EntryType::EntryConfChange);
+    assert!(Entry::parse_from_bytes(&[8, 99]).is_err());
 }

@@ -136,8 +136,9 @@ impl Reader {
         place: FieldPath<'_>,
     ) -> Option<DynamicMessage> {
         let Some(parsed) = parse_duration(json) else {
+            let shown = Shown(json);
             let problem =
-                format_args!("must be a number of seconds, or a string such as \"25s\", not {}", Shown(json));
+                format_args!("must be a number of seconds, or a string such as \"25s\", not {shown}");
             return self.reject(place, problem);
         };
 

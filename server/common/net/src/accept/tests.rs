@@ -96,6 +96,6 @@ async fn a_new_connection_is_closed_if_its_access_token_has_too_many_connections
 #[test]
 fn the_connection_limit_stays_below_the_limit_of_open_files() {
     let most = Bounds { connections: usize::MAX, per_address: usize::MAX }.capped_by_file_limit();
-    let files = getrlimit(Resource::Nofile).current;
+    let files = open_files::limit();
     assert!(files.is_none_or(|files| most.connections < files as usize));
 }

@@ -172,7 +172,7 @@ fn expect_route_change(changed: io::Result<()>) {
     changed.expect("routes can be changed where namespaces could be made");
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 

@@ -143,7 +143,7 @@ fn is_within_limit(kind: &LimitKind, from: &GrantRecord, to: &GrantRecord, sum: 
             let window = |stamp: Stamp| stamp.wall.0.div_euclid(period.0.cast_signed());
             window(from.at) != window(to.at) || sum <= u128::from(*amount)
         }
-        // `tests/counters` checks the other fixed windows, and `slots.rs` checks slots.
+        // `tests/limiter/counters` checks the other fixed windows, and `slots.rs` checks slots.
         LimitKind::FixedWindow(_) | LimitKind::Concurrency(_) => true,
     }
 }

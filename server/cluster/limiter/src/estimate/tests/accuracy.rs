@@ -178,6 +178,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow: run `just test-long`"]
     fn the_estimated_duration_of_thousands_of_calls_is_close_to_their_real_duration(
         resource in any_resource(),
         earlier_calls in 0u64..50,

@@ -155,6 +155,7 @@ fn waiting_requests_are_granted_before_the_planned_work() {
 }
 
 #[test]
+#[ignore = "slow: run `just test-long`"]
 fn the_estimated_duration_of_a_billion_calls_is_off_by_at_most_a_thousandth() {
     let assert_takes_about = |step: StepEstimate, expected_secs: u64| {
         let duration = step.duration.unwrap().0 / NANOS_PER_SECOND;

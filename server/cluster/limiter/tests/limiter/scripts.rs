@@ -1,0 +1,200 @@
+//! Golden scripts. Each file tests one behaviour, which its name states. `UPDATE_GOLDENFILES=1 cargo test` writes the limiter's
+//! current output below each `---`. Review the difference before you commit it.
+//!
+//! A script in `tests/scripts` lists limiter commands and their expected output. Names that end in `in_log_version_N` test the
+//! behaviour of an older release, which the limiter must keep so that the Raft logs of that release replay with the same results.
+
+use crate::language;
+
+macro_rules! scripts {
+    ($($name:ident)*) => {
+        $(#[test]
+        fn $name() -> std::io::Result<()> {
+            goldenscript::run(&mut language::ScriptRunner::default(), concat!("tests/scripts/", stringify!($name)))
+        })*
+
+        #[test]
+        fn every_file_in_the_scripts_directory_has_a_test() -> std::io::Result<()> {
+            for file in std::fs::read_dir("tests/scripts")? {
+                let name = file?.file_name();
+                assert!([$(stringify!($name)),*].iter().any(|listed| name == *listed), "{name:?} is not listed");
+            }
+            Ok(())
+        }
+    };
+}
+
+scripts! {
+    a_pause_lets_single_probes_through
+    a_reduced_rate_spaces_permits
+    reducing_the_slots_of_one_subject_does_not_affect_other_subjects
+    an_edit_or_a_resume_ends_restrictions
+    a_retry_after_from_the_vendor_pauses_only_the_refused_endpoint
+    a_circuit_counts_failures_in_the_order_of_their_grants
+    one_broken_endpoint_opens_no_circuit
+    an_upgrade_to_log_version_6_ends_inferred_restrictions
+    a_template_change_applies_to_instances_from_the_time_it_was_made
+    an_idle_instance_is_not_removed_until_its_budgets_have_refilled
+    the_first_request_creates_an_instance
+    an_idle_instance_without_state_is_removed
+    instances_follow_their_template
+    overriding_a_template_instance_keeps_its_usage
+    the_pause_of_a_template_covers_its_instances
+    an_instance_adopts_the_limits_that_the_vendor_reports_for_its_llm_model
+    a_refresh_token_is_used_by_one_proxy
+    a_write_makes_cached_responses_stale
+    a_renamed_limit_keeps_its_state
+    renaming_a_limit_reset_its_usage_in_log_version_2
+    the_limits_of_a_refused_call_decide_which_calls_wait
+    a_vendors_response_can_state_which_calls_wait
+    a_throttled_subject_got_its_own_reduced_rate_in_log_version_5
+    throttling_of_some_calls_paused_all_calls_in_log_version_2
+    logs_of_version_0_1_replay_unchanged
+    throttling_halved_the_rate_in_log_version_3
+    a_blocked_limit_resumed_at_a_reduced_rate_in_log_version_3
+    unreported_calls_kept_a_window_open_in_log_version_3
+    the_ramp_up_after_a_pause_had_a_fixed_duration_in_log_version_3
+    refused_calls_waited_twice_as_long_each_time_in_log_version_3
+    the_retries_of_one_call_count_once
+    retries_have_a_budget
+    unanswered_calls_of_unknown_duration_neither_block_all_slots_nor_free_them_too_soon
+    early_unanswered_calls_free_their_slots_once_call_durations_are_known
+    throttling_reduced_the_slots_if_the_rate_limit_had_room_in_log_version_5
+    a_reduced_rate_allowed_a_burst_of_one_second_in_log_version_4
+    a_reduced_rate_was_slow_to_recover_in_log_version_4
+    an_unanswered_call_keeps_its_slot_until_it_has_probably_ended
+    a_configured_unanswered_hold_replaces_the_learned_duration
+    a_retry_waits_while_two_tries_hold_slots
+    refusals_at_full_slots_lowered_the_usable_slots_in_log_version_5
+    repeated_throttling_reduced_the_slots_further_in_log_version_5
+    throttling_reduced_the_rate_if_slots_were_free_in_log_version_5
+    broken_endpoints_got_a_share_of_the_rate_in_log_version_5
+    a_limit_inherits_the_usage_of_the_limit_that_it_replaces
+    a_503_between_successes_was_a_refusal_in_log_version_5
+    throttling_of_a_second_endpoint_paused_the_whole_key_in_log_version_5
+    a_rejected_key_leaves_the_rotation
+    a_quota_reported_for_one_llm_model_does_not_lower_a_limit_for_all_models
+    a_released_permit_still_names_its_key
+    high_use_outside_tollgate_is_debited_once_a_second_response_confirms_it
+    a_remaining_quota_is_compared_with_our_count_at_the_time_of_the_call
+    a_lowered_tolerance_applies_only_to_new_calls
+    a_window_stays_open_longer_if_its_first_call_may_not_have_arrived
+    an_extra_cost_gives_a_window_its_gap
+    an_extra_cost_gave_a_window_no_gap_in_log_version_5
+    a_call_counts_against_a_window_from_its_reported_arrival_time
+    an_answered_call_counts_against_a_window_for_one_period_after_its_response
+    calls_of_slow_clients_count_from_their_end
+    one_late_permit_made_all_calls_late_in_log_version_5
+    slots_are_freed_if_their_worker_stops_sending_heartbeats
+    a_call_counted_from_the_end_of_its_tolerance_in_version_0_2
+    a_token_bucket_delays_the_call_after_a_burst_by_the_dispatch_tolerance
+    a_request_without_a_cost_gets_the_cost_of_its_operation
+    unknown_operations_are_refused_if_the_resource_is_configured_to
+    the_next_request_makes_a_coalesced_call_that_ended_without_a_result
+    a_crashed_worker_blocks_a_coalesced_call_until_its_lease_and_grace_period_end
+    a_retry_of_a_coalesced_request_gets_the_same_permit
+    deleting_a_resource_drops_its_coalesced_calls
+    an_invalidation_drops_all_earlier_results
+    malformed_results_name_the_field
+    identical_requests_share_one_call
+    shared_results_can_be_stored_for_a_month
+    shared_results_were_stored_for_at_most_a_week_in_log_version_1
+    a_circuit_opens_and_is_closed_by_probes
+    a_circuit_opens_for_longer_each_time
+    a_circuit_closes_when_no_probe_fails
+    a_circuit_breaker_does_not_count_failures_far_apart_as_consecutive
+    a_failing_key_is_passed_over
+    the_rate_ramps_up_gradually_after_a_pause
+    an_unreported_probe_makes_room_for_the_next_probe
+    an_unknown_outcome_is_neither_a_success_nor_a_failure
+    a_high_failure_rate_opens_a_circuit
+    a_limit_is_lowered_to_the_amount_that_the_vendor_reports
+    an_exhausted_operation_does_not_block_other_operations
+    the_rate_of_a_blocked_limit_recovers_gradually
+    a_report_without_a_permit_uses_its_own_labels
+    a_limit_that_the_vendor_reports_as_exhausted_is_blocked_until_it_resets
+    a_higher_cost_from_the_vendor_is_debited
+    use_outside_tollgate_is_debited
+    usage_outside_tollgate_is_refunded_if_the_vendor_reports_more_remaining_quota
+    a_limit_exhausted_outside_tollgate_still_grants_probe_calls
+    usage_outside_tollgate_can_be_refunded_after_a_resource_update
+    usage_outside_tollgate_can_be_refunded_after_a_log_version_upgrade
+    usage_outside_tollgate_was_never_refunded_in_log_version_5
+    outdated_vendor_figures_are_ignored
+    malformed_circuits_and_feedback_name_the_field
+    repeated_throttling_reduced_the_rate_in_log_version_5
+    reports_count_once_and_in_the_order_of_the_permits
+    a_wait_from_the_vendor_pauses_all_consumers
+    a_changed_budget_never_refills
+    a_denial_says_when_a_budget_was_the_reason
+    other_consumers_cannot_use_a_budgets_reserve
+    a_budget_cannot_exceed_its_ceiling
+    all_budgets_share_the_boundaries_of_a_first_request_window
+    borrowing_shared_capacity_does_not_reduce_a_budgets_reserve
+    budgets_are_refunded_and_settled
+    a_budget_has_a_share_of_each_key_of_a_per_key_limit
+    a_budget_grants_only_during_its_scheduled_hours
+    budgets_survive_a_snapshot
+    malformed_budgets_name_the_field
+    a_daily_reserve_is_kept_for_a_budget_that_opens_later
+    consumers_without_a_budget_cannot_starve_other_consumers
+    any_consumer_can_use_unreserved_capacity
+    a_call_near_a_boundary_counts_in_both_windows
+    settings_can_turn_off_the_effects_of_vendor_feedback
+    a_window_that_has_passed_gives_nothing_back
+    a_denial_debits_nothing
+    a_slot_counts_against_its_limit_only_after_the_configured_delay
+    an_undelivered_permit_is_refunded
+    a_permit_is_not_given_back_if_a_retry_has_received_it
+    an_update_cannot_change_the_kind_of_a_limit
+    the_leader_denies_a_request_without_a_log_entry
+    a_stale_generation_is_refused
+    a_request_debits_all_its_limits_or_none
+    alternatives_are_taken_in_order
+    alternatives_are_checked_before_any_is_taken
+    the_alternative_with_the_shortest_wait_supplies_the_denial
+    a_retry_gets_the_same_alternative
+    an_update_does_not_stop_releases
+    a_request_id_cannot_be_reused_for_a_different_request
+    cost_above_what_could_ever_be_granted_is_invalid
+    daily_windows_begin_at_midnight_in_their_zone
+    a_reopened_window_counted_as_its_amount_in_log_version_3
+    a_reopened_window_keeps_its_known_use
+    recreating_a_resource_resets_its_counters
+    denials_are_not_remembered
+    a_limit_with_a_dimension_debits_the_amount_of_that_dimension
+    expired_permit_never_revives
+    expired_slot_is_kept_for_grace_and_quarantine
+    idle_counters_are_dropped_to_make_room_for_new_counters
+    a_stated_cost_settles_in_both_directions
+    a_spent_quota_pauses_similar_calls
+    calls_without_an_amount_are_noticed
+    leases_of_a_disabled_key_cannot_be_renewed
+    a_draining_key_keeps_its_permits_but_gets_no_new_permits
+    the_key_with_the_most_headroom_is_chosen_first
+    malformed_resources_name_the_field
+    a_call_that_was_not_sent_is_refunded
+    pauses_and_key_states_are_validated_and_have_no_side_effects
+    pauses_and_key_states_survive_updates_and_snapshots
+    paused_keys_are_skipped
+    a_pause_denies_new_requests_and_leaves_existing_permits_alone
+    a_pause_ends_exactly_at_retry_after
+    operations_select_limits
+    permits_can_be_settled_for_a_while
+    released_slot_is_free_at_once
+    renewing_never_shortens_a_lease
+    request_ids_are_remembered_for_ten_minutes
+    resuming_a_resource_ends_the_vendor_feedback_of_all_keys
+    retried_request_spends_nothing
+    retry_after_is_exact
+    retry_after_suits_all_limits_together
+    a_scoped_limit_has_a_separate_counter_for_each_scope_value
+    settlement_corrects_the_cost
+    shadow_limit_reports_and_never_denies
+    a_permit_gets_the_smallest_free_slot_and_a_higher_generation
+    state_survives_a_snapshot
+    a_denial_names_the_limit_with_the_longest_wait
+    the_shortest_default_lease_counts
+    updating_a_resource_never_refills_its_limits
+    a_grant_has_a_deadline_only_with_a_rate_limit_and_a_tolerance
+}

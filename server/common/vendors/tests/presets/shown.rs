@@ -1,0 +1,32 @@
+//! Checks that `tollgate preset show` prints the same resource that `preset = "…"` produces in a file.
+
+use std::collections::BTreeMap;
+
+use tollgate_definitions::{file, message::definition};
+use tollgate_vendors::preset::Presets;
+
+#[test]
+fn a_plan_printed_as_toml_defines_the_same_resource_as_the_plan_itself() {
+    let presets = Presets::embedded();
+    for preset in presets.iter() {
+        for plan in &preset.plans {
+            let plan_name = format!("{}:{}", preset.vendor, plan.name);
+            let no_parameters = BTreeMap::new();
+            let mut shown = preset.expand(plan, &no_parameters, &[]);
+            shown.name = "vendor/account".to_owned();
+
+            let read_definition =
+                |text: &str| definition(presets.read_resources(text).unwrap().remove(0)).unwrap();
+
+            // A required parameter is shown with its example value, which is stored in `default`.
+            let required = preset.parameters.iter().filter(|parameter| parameter.is_required);
+            let required: Vec<_> =
+                required.map(|parameter| format!("{} = {}", parameter.name, parameter.default)).collect();
+            let parameters = format!("parameters = {{ {} }}", required.join(", "));
+            let by_name = read_definition(&format!(
+                "[[resource]]\nname = \"vendor/account\"\npreset = \"{plan_name}\"\n{parameters}"
+            ));
+            assert_eq!(read_definition(&file::write(&[shown])), by_name, "{plan_name}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Whole nodes, with real sockets and files.
+
+#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
+
+mod cluster;
+mod coalescing;
+mod garbage;
+mod processes;
+mod security;
+mod waiting;

@@ -1,0 +1,12 @@
+//! Tests of access control: TLS on a cluster's ports, and tokens.
+
+mod audit;
+mod backup;
+mod commands;
+mod harness;
+mod peer_tls;
+mod quotas;
+mod teams;
+mod templates;
+mod tls;
+mod tokens;
