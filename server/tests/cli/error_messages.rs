@@ -26,9 +26,15 @@ fn the_startup_error_names_a_port_that_is_in_use() {
     let directory = tempfile::TempDir::new().unwrap();
     let base_port = free_base_port();
     let _taken = TcpListener::bind(("127.0.0.1", base_port)).unwrap();
+    let owner = if cfg!(target_os = "linux") {
+        format!("stop process {}", std::process::id())
+    } else {
+        format!("lsof -i :{base_port}")
+    };
     run_to_exit(server_command(directory.path(), base_port))
         .assert_fails_with(exit::FAILURE, &base_port.to_string())
-        .assert_prints("client");
+        .assert_prints("client")
+        .assert_prints(&owner);
 }
 
 #[test]

@@ -130,7 +130,7 @@ pub fn of_data_dir(path: &Path, scratch: &Path) -> Result<Vec<u8>, ExportError> 
     if !path.join("log").try_exists()? {
         return Err(ExportError::NoDataDir(path.into()));
     }
-    if data_dir::is_in_use(path) {
+    if data_dir::lock_holder(path).is_some() {
         return Err(ExportError::InUse(path.into()));
     }
     let copy = tempfile::Builder::new().prefix(".tollgate-").tempdir_in(scratch)?;

@@ -2,6 +2,7 @@
 
 mod bind;
 mod escape;
+mod owner;
 mod port;
 mod protocol;
 mod refusal;
@@ -20,6 +21,7 @@ use tracing::debug;
 use self::refusal::RequireTls;
 pub use self::{
     bind::{advice, listen},
+    owner::listening_process,
     port::Port,
     refusal::misdirected,
 };

@@ -84,6 +84,6 @@ pub fn bind(setting: &str, address: SocketAddr) -> Result<(TcpListener, SocketAd
     let bound =
         ports::listen(address).and_then(|listener| listener.local_addr().map(|address| (listener, address)));
     bound.map_err(|error| {
-        format!("cannot listen on {address} ({setting}): {error}; {}", ports::advice(&error))
+        format!("cannot listen on {address} ({setting}): {error}; {}", ports::advice(&error, address.port()))
     })
 }

@@ -11,7 +11,7 @@ use crate::config::Listen;
 
 /// Why a port cannot be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} ({setting}): {source}; {advice} (in the file `{setting}`, or --{flag}, or {variable})", advice = advice(source))]
+#[error("cannot listen on {address} ({setting}): {source}; {advice} (in the file `{setting}`, or --{flag}, or {variable})", advice = advice(source, address.port()))]
 pub struct BindError {
     setting: &'static str,
     flag: &'static str,
@@ -75,6 +75,6 @@ mod tests {
         let listen = Listen { client: free, peer: taken.local_addr().unwrap(), http: free };
         let error = Ports::bind(listen).map(|_| ()).unwrap_err().to_string();
         assert!(error.contains("listen.peer") && error.contains("--listen-peer"), "{error}");
-        assert!(error.contains("stop the process that has this port"), "{error}");
+        assert!(error.contains("has this port"), "{error}");
     }
 }

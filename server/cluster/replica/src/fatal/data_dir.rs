@@ -1,6 +1,6 @@
 //! Errors that make a data directory unusable.
 
-use std::{io, path::PathBuf};
+use std::{fmt, io, path::PathBuf};
 
 use crate::members::NodeId;
 
@@ -16,10 +16,12 @@ pub enum DataDirError {
         source: io::Error,
     },
     /// Another process has locked the directory.
-    #[error("data_dir {path} is in use by another process: stop that process, or choose another data_dir", path = path.display())]
+    #[error("data_dir {path} is in use by {holder}: stop that process, or choose another data_dir", path = path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
+        /// The process that has the lock.
+        holder: LockHolder,
     },
     /// The directory belongs to a node of another cluster.
     #[error("data_dir {path} belongs to cluster {found:?}, not to {expected:?}: correct the cluster name, or choose another data_dir", path = path.display())]
@@ -67,4 +69,20 @@ pub enum DataDirError {
         /// The parse error.
         reason: String,
     },
+}
+
+/// The process that has locked a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockHolder {
+    /// Its process id. Releases before 0.7.0 do not record it.
+    pub pid: Option<u32>,
+}
+
+impl fmt::Display for LockHolder {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.pid {
+            Some(pid) => write!(formatter, "another process (PID {pid})"),
+            None => formatter.write_str("another process"),
+        }
+    }
 }

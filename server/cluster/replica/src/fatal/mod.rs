@@ -4,7 +4,7 @@ mod data_dir;
 
 use std::{io, path::PathBuf};
 
-pub use self::data_dir::DataDirError;
+pub use self::data_dir::{DataDirError, LockHolder};
 use crate::members::NodeId;
 
 /// An error that stops the process.

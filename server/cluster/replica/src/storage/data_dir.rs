@@ -9,6 +9,7 @@ use std::{
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
+    process,
 };
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     discovery::Admission,
     entry::encode,
-    fatal::DataDirError,
+    fatal::{DataDirError, LockHolder},
     members::{Incarnation, Members, NodeId},
 };
 
@@ -26,6 +27,7 @@ use super::page_cache::sync_directory;
 pub const FORMAT: u32 = 1;
 
 const IDENTITY: &str = "identity.toml";
+/// The file that a running node has locked. It holds the id of that process.
 const LOCK: &str = "lock";
 /// An empty marker file, created after the first write to the log. If it exists and the log is empty, the log was lost.
 const BEGUN: &str = "begun";
@@ -218,10 +220,16 @@ pub fn persist_incarnation(path: &Path) -> Result<(), DataDirError> {
     write_atomically(&confirmed, &[]).map_err(io_error(&confirmed))
 }
 
-/// Whether a running node has locked the directory. Does not modify the directory.
-pub fn is_in_use(path: &Path) -> bool {
-    let lock = File::open(path.join(LOCK)).map(|file| file.try_lock());
-    matches!(lock, Ok(Err(TryLockError::WouldBlock)))
+/// The running node that has locked the directory, if there is one. Does not modify the directory.
+pub fn lock_holder(path: &Path) -> Option<LockHolder> {
+    let lock_path = path.join(LOCK);
+    let lock = File::open(&lock_path).ok()?.try_lock();
+    matches!(lock, Err(TryLockError::WouldBlock)).then(|| read_lock_holder(&lock_path))
+}
+
+fn read_lock_holder(lock_path: &Path) -> LockHolder {
+    let text = fs::read_to_string(lock_path).unwrap_or_default();
+    LockHolder { pid: text.trim().parse().ok() }
 }
 
 fn lock(path: &Path) -> Result<File, DataDirError> {
@@ -229,8 +237,14 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
     let open = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
     let file = open.map_err(io_error(&lock_path))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(DataDirError::Locked { path: path.into() }),
+        Ok(()) => {
+            // The id only improves a message, so a full disk must not stop the node here.
+            let _ = file.set_len(0).and_then(|()| writeln!(&file, "{}", process::id()));
+            Ok(file)
+        }
+        Err(TryLockError::WouldBlock) => {
+            Err(DataDirError::Locked { path: path.into(), holder: read_lock_holder(&lock_path) })
+        }
         Err(TryLockError::Error(e)) => Err(io_error(&lock_path)(e)),
     }
 }
@@ -375,7 +389,8 @@ mod tests {
     fn two_processes_cannot_share_a_directory() {
         let dir = tempfile::tempdir().unwrap();
         let _open = DataDir::open(dir.path(), "c", 1).unwrap();
-        assert!(matches!(DataDir::open(dir.path(), "c", 1), Err(DataDirError::Locked { .. })));
+        let error = DataDir::open(dir.path(), "c", 1).unwrap_err();
+        assert!(error.to_string().contains(&format!("another process (PID {})", process::id())), "{error}");
     }
 
     #[test]

@@ -5,8 +5,9 @@ use std::{fs, net::TcpListener, time::Duration};
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep, timeout};
 use tollgate_client::{Client, v1::GetClusterResponse};
+use tollgate_net::ports::advice;
 use tollgate_presentation::text::duration;
-use tollgate_replica::{members::NodeId, storage::data_dir::is_in_use};
+use tollgate_replica::{members::NodeId, storage::data_dir::lock_holder};
 
 use super::node::{Layout, Node};
 use crate::{Failure, print};
@@ -42,10 +43,14 @@ fn write_files(layout: &Layout, earlier_data: EarlierData) -> Result<(), Failure
     let failed = |what: &str, error: std::io::Error| {
         Failure::new(format!("cannot {what} {}: {error}", layout.directory.display()))
     };
-    if let Some(id) = layout.ids().find(|id| is_in_use(&layout.data(*id))) {
-        let data = layout.data(id);
-        return Err(Failure::new(format!("a cluster is already running in {}", data.display()))
+    for data in layout.ids().map(|id| layout.data(id)) {
+        if let Some(holder) = lock_holder(&data) {
+            return Err(Failure::new(format!(
+                "a cluster is already running in {}, which {holder} has locked",
+                data.display()
+            ))
             .advise("Stop it first, or use a different --base-port and --data-dir."));
+        }
     }
     refuse_taken_ports(layout)?;
     if earlier_data == EarlierData::Delete {
@@ -78,11 +83,11 @@ fn has_foreign_data(layout: &Layout, id: NodeId) -> bool {
 /// Fails if any of the nodes' ports is in use. If another cluster owned the ports, this command would mistake that cluster for
 /// its own and create the sample resources in it.
 fn refuse_taken_ports(layout: &Layout) -> Result<(), Failure> {
-    for address in layout.addresses() {
-        TcpListener::bind(&address).map_err(|error| {
-            Failure::new(format!("cannot listen on {address}: {error}")).advise(
-                "Stop the process that uses the port, perhaps another cluster, or use a different --base-port and --data-dir.",
-            )
+    for port in layout.ports() {
+        TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
+            let advice = advice(&error, port);
+            Failure::new(format!("cannot listen on 127.0.0.1:{port}: {error}; {advice}"))
+                .advise("To run a second cluster, use another --base-port and --data-dir.")
         })?;
     }
     Ok(())

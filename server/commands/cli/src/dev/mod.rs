@@ -8,7 +8,12 @@ pub(super) mod lifecycle;
 mod node;
 mod samples;
 
-use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
+use std::{
+    collections::BTreeMap,
+    io::{IsTerminal, stdout},
+    path::PathBuf,
+    process::ExitCode,
+};
 
 use futures_util::future::OptionFuture;
 use tokio::{
@@ -101,9 +106,15 @@ pub async fn run(args: Args) -> Result<ExitCode, Failure> {
     ended.map(|()| ExitCode::SUCCESS)
 }
 
-/// Requests a reload of the proxy's file at each SIGHUP. Without a file, SIGHUP can only mean that the terminal was closed.
+/// Requests a reload of the proxy's file at each SIGHUP, and returns when one means that the terminal was closed.
+/// Without a file, SIGHUP can mean nothing else.
 async fn reload_until_terminal_closes(hangup: &mut Signal, has_config_file: bool, reload: &Notify) {
-    while hangup.recv().await.is_some() && has_config_file {
+    let had_terminal = stdout().is_terminal();
+    while hangup.recv().await.is_some() {
+        let has_lost_terminal = had_terminal && !stdout().is_terminal();
+        if has_lost_terminal || !has_config_file {
+            return;
+        }
         reload.notify_one();
     }
 }

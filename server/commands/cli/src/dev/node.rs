@@ -124,9 +124,9 @@ impl Layout {
         self.address(id, HTTP_OFFSET)
     }
 
-    /// All addresses at which the nodes listen.
-    pub fn addresses(&self) -> impl Iterator<Item = String> {
-        self.ids().flat_map(|id| PORT_OFFSETS.map(|offset| self.address(id, offset)))
+    /// All ports of loopback on which the nodes listen.
+    pub fn ports(&self) -> impl Iterator<Item = u16> {
+        self.ids().flat_map(|id| PORT_OFFSETS.map(|offset| self.port(id, offset)))
     }
 
     pub fn configuration(&self, id: NodeId) -> PathBuf {
@@ -186,9 +186,13 @@ impl Layout {
         lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
     }
 
-    /// Returns the address of a node's port. The sum cannot overflow, because `base_port` is at most 65,513.
     fn address(&self, id: NodeId, offset: u16) -> String {
-        format!("127.0.0.1:{}", self.base_port + PORTS_PER_NODE * (id as u16 - 1) + offset)
+        format!("127.0.0.1:{}", self.port(id, offset))
+    }
+
+    /// The sum cannot overflow, because `base_port` is at most 65,513.
+    fn port(&self, id: NodeId, offset: u16) -> u16 {
+        self.base_port + PORTS_PER_NODE * (id as u16 - 1) + offset
     }
 }
 

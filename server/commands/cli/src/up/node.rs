@@ -6,6 +6,7 @@ use tokio::{runtime::Builder, sync::oneshot};
 use tokio_util::sync::CancellationToken;
 use tollgate_client::Client;
 use tollgate_definitions::text;
+use tollgate_replica::{fatal::LockHolder, storage::data_dir::lock_holder};
 use tollgate_server::{
     config::Config,
     server::{Server, ServerError},
@@ -13,6 +14,8 @@ use tollgate_server::{
 
 use super::reachable;
 use crate::Failure;
+
+const SECOND_TOLLGATE_ADVICE: &str = "To run a second Tollgate, use another --base-port and --data-dir.";
 
 pub struct EmbeddedNode {
     /// The address of the client port, at which this machine reaches it.
@@ -25,6 +28,14 @@ pub struct EmbeddedNode {
 impl EmbeddedNode {
     /// Returns when the node listens.
     pub async fn start(config: Config) -> Result<EmbeddedNode, Failure> {
+        // `up` outlives its terminal, because SIGHUP reloads it. So the user may not know of an earlier `up`.
+        if let Some(LockHolder { pid: Some(pid) }) = lock_holder(&config.data_dir) {
+            let problem = format!(
+                "Tollgate is already running in {}, as process {pid}; stop it with `kill {pid}`",
+                config.data_dir.display()
+            );
+            return Err(Failure::new(problem).advise(SECOND_TOLLGATE_ADVICE));
+        }
         let (address_sender, address) = oneshot::channel();
         let (result_sender, ended) = oneshot::channel();
         let stop = CancellationToken::new();
@@ -92,8 +103,9 @@ impl EmbeddedNode {
 /// Explains why the node has ended. The outer error means that its thread sent no result, as after a panic.
 fn failure(ended: Result<Result<(), ServerError>, oneshot::error::RecvError>) -> Failure {
     match ended {
-        Ok(Err(error @ ServerError::Bind(_))) => Failure::new(error.to_string())
-            .advise("To run a second Tollgate, use another --base-port and --data-dir."),
+        Ok(Err(error @ ServerError::Bind(_))) => {
+            Failure::new(error.to_string()).advise(SECOND_TOLLGATE_ADVICE)
+        }
         Ok(Err(error)) => Failure::new(error.to_string()),
         _ => Failure::new("the node stopped unexpectedly"),
     }

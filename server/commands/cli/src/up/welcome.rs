@@ -28,7 +28,7 @@ pub async fn text(proxy: &ProxyServer, client: &Client, node: &str, data_dir: &P
     if proxy.address.port() != PROXY_PORT {
         text += &format!("Calls:     export TOLLGATE_PROXY_URL={}\n", proxy.url(reachable(proxy.address)));
     }
-    text + "\nCtrl-C stops Tollgate. A restart keeps the use of the limits."
+    text + "\nCtrl-C stops Tollgate, but closing the terminal does not. A restart keeps the use of the limits."
 }
 
 /// Each upstream's limits, its base URL and a `curl` line.
