@@ -11,7 +11,8 @@ import math
 import threading
 import time
 from collections import deque
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
 from urllib.parse import parse_qs
 
 CALLS, SECONDS = 5, 3
@@ -75,7 +76,13 @@ class Vendor(BaseHTTPRequestHandler):
         self.wfile.write(data)
 
 
+class Server(ThreadingTCPServer):
+    """Unlike `ThreadingHTTPServer`, it does not look up its own name, which can take half a minute on a Mac."""
+
+    allow_reuse_address = daemon_threads = True
+
+
 if __name__ == "__main__":
-    with ThreadingHTTPServer(("127.0.0.1", 9000), Vendor) as server:
+    with Server(("127.0.0.1", 9000), Vendor) as server:
         print(f"The mock vendor listens on http://127.0.0.1:9000, and allows {CALLS} calls in {SECONDS} seconds.", flush=True)
         server.serve_forever()

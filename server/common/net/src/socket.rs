@@ -11,6 +11,7 @@ use std::{
 
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
+use rustix::io::Errno;
 
 /// A stream that ignores the errors of writing to a closed connection.
 pub struct Socket<S>(pub S);
@@ -24,13 +25,15 @@ impl<S: Connection> Connection for Socket<S> {
 /// Replaces the error of writing to a closed connection with the result of a complete write.
 fn ok_if_closed<T>(written: Poll<io::Result<T>>, complete: impl FnOnce() -> T) -> Poll<io::Result<T>> {
     match written {
-        Poll::Ready(Err(error))
-            if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
-        {
-            Poll::Ready(Ok(complete()))
-        }
+        Poll::Ready(Err(error)) if is_closed(&error) => Poll::Ready(Ok(complete())),
         other => other,
     }
+}
+
+/// Whether a write has failed because the peer has closed the connection. macOS has two more errors for that.
+fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset)
+        || matches!(Errno::from_io_error(error), Some(Errno::NOTCONN | Errno::PROTOTYPE))
 }
 
 impl<S: Read + Unpin> Read for Socket<S> {

@@ -110,7 +110,8 @@ pub fn is_bad_certificate(error: &BoxError) -> bool {
     matches!(cause.and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
 }
 
-#[cfg(test)]
+// Other systems treat a full backlog and a socket that does not listen differently.
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
@@ -126,7 +127,7 @@ mod tests {
         let silent_at = silent.local_addr().unwrap();
         let mut backlog = Vec::new();
         while let Ok(stream) = timeout(NEXT_ADDRESS_AFTER, TcpStream::connect(silent_at)).await {
-            backlog.push(stream);
+            backlog.push(stream.unwrap());
         }
         let working = TcpListener::bind(loopback).await.unwrap();
 
