@@ -8,8 +8,9 @@ pub(crate) mod late_permits;
 pub(crate) mod local_queues;
 mod unreported_work;
 
-use std::{fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{any::Any, fmt, pin::Pin, sync::Arc, time::Duration};
 
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Response, Status, transport::Channel};
@@ -31,6 +32,10 @@ use crate::{
         security::Security,
     },
 };
+
+/// The response message of any method of the API.
+type AnyMessage = Box<dyn Any + Send>;
+type SendAnyTry = Box<dyn FnMut(Try) -> BoxFuture<'static, Result<Response<AnyMessage>, Status>> + Send>;
 
 /// The default deadline of a request to the cluster, including its retries.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -195,17 +200,32 @@ impl Client {
     pub(crate) async fn call<T, F>(
         &self,
         budget: RetryBudget,
-        send_try: impl FnMut(Try) -> F + Send + 'static,
+        mut send_try: impl FnMut(Try) -> F + Send + 'static,
     ) -> Result<RpcResponse<T>, RpcFailure>
     where
         T: Send + 'static,
-        F: Future<Output = Result<Response<T>, Status>> + Send,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
         budget.check()?;
-        let nodes = self.shared.nodes.clone();
+        let erase_type = |response: Response<T>| response.map(|message| Box::new(message) as AnyMessage);
         let calling =
-            self.shared.runtimes.control.spawn(async move { attempt::call(&nodes, budget, send_try).await });
-        AbortOnDropHandle::new(calling).await.unwrap_or_else(|_| Err(RpcFailure::runtime_ended()))
+            self.spawn_call(budget, Box::new(move |attempt| send_try(attempt).map_ok(erase_type).boxed()));
+        let RpcResponse { message, requested_at, earlier_try_may_have_run } =
+            calling.await.unwrap_or_else(|_| Err(RpcFailure::runtime_ended()))?;
+        let message = *message.downcast().expect("the message is the one that `send_try` has returned");
+        Ok(RpcResponse { message, requested_at, earlier_try_may_have_run })
+    }
+
+    /// Starts the retry loop. This function is not generic, because the loop and its task would then be compiled
+    /// again for each method of the API, in each crate that calls it.
+    fn spawn_call(
+        &self,
+        budget: RetryBudget,
+        send_try: SendAnyTry,
+    ) -> AbortOnDropHandle<Result<RpcResponse<AnyMessage>, RpcFailure>> {
+        let nodes = self.shared.nodes.clone();
+        let retry_loop = async move { attempt::call(&nodes, budget, send_try).await };
+        AbortOnDropHandle::new(self.shared.runtimes.control.spawn(retry_loop))
     }
 
     /// Sends a request that no caller waits for, such as the release of a dropped permit. It retries at short intervals for as
