@@ -2,19 +2,18 @@
 //! every vendor's limits.
 //!
 //! ```no_run
-//! use tollgate_client::{Client, Limiter};
+//! use tollgate_client::{Answer, Client, Limiter};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::from_env()?; // TOLLGATE_NODES, else the nodes of `tollgate dev`
-//! let hubspot = Limiter::new(client.clone()).vendor("hubspot").idempotent(true);
+//! let hubspot = Limiter::new(client.clone()).idempotent(true);
 //! let http = reqwest::Client::new();
 //!
-//! let contact = hubspot
-//!     .call("hubspot/acme", |_permit| async {
-//!         http.get("https://api.hubapi.com/crm/v3/objects/contacts/1").send().await?.error_for_status()?.text().await
-//!     })
-//!     .await?;
-//! println!("{contact}");
+//! // `Answer::fetch` needs the feature `reqwest`. It passes on the body too, where some vendors say that they
+//! // have refused the call.
+//! let url = "https://api.hubapi.com/crm/v3/objects/contacts/1";
+//! let (answer, contact) = hubspot.call("hubspot/acme", |_permit| Answer::fetch(http.get(url))).await?;
+//! println!("{} {contact}", answer.status());
 //! client.close().await;
 //! # Ok(())
 //! # }
@@ -42,6 +41,8 @@
 //!
 //! The client learns how the vendor answered from the value that your closure returns:
 //!
+//! * **The result of `Answer::fetch`** gives the status, the headers and the body. Prefer it: Salesforce refuses a call
+//!   with 403, and only the body tells that from a missing permission.
 //! * **A `reqwest::Response`** gives the status and headers. It holds the slot until its body has arrived. The client reads up to
 //!   1 MiB in advance, so a small response frees its slot even if you read it later. If you drop a response unread, the client
 //!   reads the rest, but at most 1 MiB and for at most 5 s.
@@ -52,7 +53,7 @@
 //!
 //! Two kinds of errors need care:
 //!
-//! * **The error of `error_for_status()`** lacks the vendor's headers, such as `Retry-After`, so the next try waits for at least
+//! * **The error of `error_for_status()`** lacks the vendor's body and headers, such as `Retry-After`, so the next try waits for at least
 //!   10 s. To keep the headers, record the response first: `permit.answered(request.send().await?).error_for_status()`.
 //! * **`anyhow::Error` and `Box<dyn Error>`** do not implement `std::error::Error`. If your closure returns one of them, convert
 //!   the call's error with `.await.map_err(CallError::into_std)?`. For `anyhow::Error`, also enable the feature `anyhow`.
