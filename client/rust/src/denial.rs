@@ -231,6 +231,9 @@ impl fmt::Display for Denial {
             DenialReason::Paused(pause) => write!(f, "denied: {pause}")?,
             DenialReason::KeyUnavailable => f.write_str("denied: no key is active")?,
             DenialReason::BudgetExhausted { budget } => self.fmt_budget(budget, f)?,
+            DenialReason::OthersWait if self.limit.is_empty() => {
+                f.write_str("denied: other requests go first")?
+            }
             DenialReason::OthersWait => write!(f, "denied: others wait for {:?} first", self.limit)?,
             DenialReason::CallUnderWay => f.write_str("denied: the same call is already under way")?,
             DenialReason::CircuitOpen { key, circuit } => {

@@ -134,6 +134,7 @@ fn reason_text(denial: &DeniedPermit) -> String {
                 _ => format!("denied: what is left of {limit} is kept for other budgets"),
             }
         }
+        DenialReason::OthersWait if limit.is_empty() => "denied: other requests go first".to_owned(),
         DenialReason::OthersWait => format!("denied: others wait for {limit} first"),
         DenialReason::CallUnderWay => "denied: the same call is already under way".to_owned(),
         DenialReason::CircuitOpen => match denial.circuit.as_ref().map(|circuit| circuit.state()) {
