@@ -5,18 +5,25 @@ import socket
 from contextlib import suppress
 
 
-def free_port() -> int:
+def free_port(count: int = 1) -> int:
     """Returns an unused port below the range for outgoing connections, which could take a port before the server binds it.
 
     This process holds the UDP port of the same number until it exits, so that tests in other processes skip the port.
+    With `count`, the result is the first of that many consecutive ports.
     """
     while True:
-        address = "127.0.0.1", random.randrange(10_000, 32_000)
-        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as claim, socket.socket() as probe:
-            claim.bind(address)
-            probe.bind(address)
-            claim.detach()
-            return address[1]
+        first = random.randrange(10_000, 32_000)
+        if all(_claim(port) for port in range(first, first + count)):
+            return first
+
+
+def _claim(port: int) -> bool:
+    with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as claim, socket.socket() as probe:
+        claim.bind(("127.0.0.1", port))
+        probe.bind(("127.0.0.1", port))
+        claim.detach()
+        return True
+    return False
 
 
 def free_address() -> str:

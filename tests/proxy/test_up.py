@@ -2,15 +2,19 @@
 
 import json
 import os
+import pty
 import re
+import signal
 import subprocess
+import sys
 from contextlib import ExitStack, contextmanager
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
 
-from harness import PATIENCE_S, Server, binary, eventually, free_address, get, tollgate
+from harness import PATIENCE_S, Server, binary, eventually, free_address, free_port, get, tollgate
+from harness.laptop import Laptop
 
 
 class Machine:
@@ -32,16 +36,16 @@ class Machine:
             server.wait_until(lambda: "Ctrl-C" in self.log.read_text())
             yield server.process
 
-    def error(self, *arguments):
+    def error(self, *arguments, status=2):
         command = [os.environ["TOLLGATE"], "up", *map(str, arguments), *self.flags]
         done = subprocess.run(command, env={**os.environ, **self.environment}, capture_output=True, text=True, timeout=PATIENCE_S)
-        assert done.returncode == 2, done.stderr
+        assert done.returncode == status, done.stderr
         return done.stderr
 
-    def status(self, path):
+    def status(self, path, max_wait="5"):
         try:
             with urlopen(
-                Request(f"http://{self.proxy}{path}", headers={"tollgate-max-wait": "5"}), timeout=PATIENCE_S
+                Request(f"http://{self.proxy}{path}", headers={"tollgate-max-wait": max_wait}), timeout=PATIENCE_S
             ) as response:
                 return response.status
         except HTTPError as error:
@@ -170,3 +174,77 @@ def test_resource_apply_reads_a_directory(rig):
     (directory / "copy.toml").write_bytes((directory / "two.toml").read_bytes())
     with pytest.raises(AssertionError, match=r"is also defined in .*copy\.toml"):
         rig.cluster.command("resource", "apply", "-f", directory)
+
+
+def test_a_second_start_names_the_process_that_is_in_its_way(rig, machine):
+    arguments = [f"finder={rig.vendor.origin}", "--limit=5/s"]
+    with machine.up(*arguments) as first:
+        assert f"`kill {first.pid}`" in machine.error(*arguments, status=1)
+        assert machine.status("/finder/") == 200
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs LD_PRELOAD")
+def test_limits_pauses_cached_responses_and_connections_expire_while_the_machine_sleeps(rig, machine):
+    laptop = Laptop(machine.directory)
+    machine.environment.update(laptop.environment)
+    config = ""
+    for name, limit in [("daily", "1/day"), ("paused", "100/s"), ("cached", "100/s")]:
+        config += f'[[resource]]\nname = "{name}"\nlimits = "{limit}"\n'
+        config += f'[[upstream]]\nresource = "{name}"\norigin = "{rig.vendor.origin}"\nallow_private = true\n'
+    file = machine.directory / "vendors.toml"
+    file.write_text(config + '[[upstream.route]]\npath = "/**"\ncache = "1d"\n')
+    peers = []
+
+    def refuse_one_call(call):
+        peers.append(call.client_address)
+        if call.path == "/paused" and rig.vendor.paths().count("/paused") == 1:
+            call.answer(status=429, headers={"retry-after": "3000"})
+        else:
+            call.answer()
+
+    def statuses():
+        return [machine.status(f"/{name}/{name}") for name in ("daily", "paused", "cached")]
+
+    rig.vendor.script = refuse_one_call
+    with machine.up(file):
+        assert statuses() == [200, 429, 200]
+        assert statuses() == [429, 429, 200]
+        assert rig.vendor.paths() == ["/daily", "/paused", "/cached"]
+
+        laptop.sleep(hours=63)
+        assert statuses() == [200, 200, 200]
+        assert rig.vendor.paths() == ["/daily", "/paused", "/cached"] * 2
+        assert not set(peers[:3]) & set(peers[3:]), "a connection from before the sleep was used"
+        assert machine.status("/daily/daily") == 429
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs LD_PRELOAD")
+def test_calls_that_wait_while_the_machine_sleeps_are_served_afterwards(rig, machine):
+    laptop = Laptop(machine.directory)
+    machine.environment.update(laptop.environment)
+    with machine.up(f"crm={rig.vendor.origin}", "--limit=1/s", "--limit=1 at once", "--max-wait=10m"):
+        machine.command("acquire", "crm", "--lease=5m")
+        waiting = [rig.later(machine.status, f"/crm/{number}", "600") for number in range(5)]
+        assert eventually(lambda: machine.command("resource", "usage", "crm")["waiting"] == 5)
+        laptop.sleep(hours=10)
+        assert [call.result() for call in waiting] == [200] * 5
+
+
+def test_dev_with_a_file_survives_sighup_until_its_terminal_is_closed(tmp_path):
+    file = tmp_path / "limits.toml"
+    file.write_text('[[resource]]\nname = "crm"\nlimits = "15/s"\n')
+    port = free_port(count=23)
+    window, terminal = pty.openpty()
+    command = [binary(), "dev", file, f"--base-port={port}", f"--data-dir={tmp_path / 'data'}"]
+    with subprocess.Popen(command, stdout=terminal) as dev:
+        try:
+            os.close(terminal)
+            with open(window) as screen:
+                assert any("Ctrl-C" in line for line in screen)
+                dev.send_signal(signal.SIGHUP)
+                assert "granted" in tollgate("acquire", "crm", f"--nodes=127.0.0.1:{port}")
+                assert dev.poll() is None
+            dev.send_signal(signal.SIGHUP)
+            assert dev.wait(PATIENCE_S) == 0
+        finally:
+            dev.terminate()

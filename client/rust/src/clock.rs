@@ -49,6 +49,11 @@ impl SleepAwareInstant {
         SleepAwareInstant { later_by: self.later_by + by.min(self.elapsed()), ..self }
     }
 
+    /// This instant, moved forward by the time for which the machine has been suspended since.
+    pub(crate) fn without_sleep(self) -> SleepAwareInstant {
+        SleepAwareInstant::ago(self.instant().elapsed())
+    }
+
     /// Converts to a tokio instant, for use with timers.
     pub(crate) fn instant(self) -> Instant {
         self.tokio_clock + self.later_by
@@ -96,6 +101,7 @@ mod tests {
         let Some(boot_clock) = now.boot_clock.checked_sub(hour) else { return };
         let slept = SleepAwareInstant { boot_clock, ..now };
         assert!(slept.elapsed() >= hour);
+        assert!(slept.without_sleep().elapsed() < hour);
         assert!(slept.expiry_after(hour).is_over() && !now.expiry_after(hour).is_over());
 
         slept.expiry_after(hour).reached().await;

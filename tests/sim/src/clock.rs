@@ -42,7 +42,10 @@ impl Clock {
     /// Reads both clocks at the real time `now`.
     pub fn read(&self, now: Nanos) -> ClockReading {
         let true_ns = BEGINNING_NS.saturating_add_unsigned(now.0);
-        ClockReading { monotonic: self.monotonic(now), wall: WallTime(true_ns + self.wall_offset_ns) }
+        let monotonic = self.monotonic(now);
+        // The machine has slept once, so that a replica which confuses the two clocks gets a wrong time.
+        let boot = monotonic + Nanos::from_secs(3_600);
+        ClockReading { monotonic, boot, wall: WallTime(true_ns + self.wall_offset_ns) }
     }
 
     fn monotonic(&self, now: Nanos) -> Nanos {

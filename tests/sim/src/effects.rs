@@ -125,7 +125,7 @@ impl Simulation {
                 digest,
                 disk_is_low,
                 log_version,
-                sent_at: echoes.timestamp(reading.monotonic),
+                sent_at: echoes.timestamp(reading.boot),
                 echo: echoes.latest_from(to),
             };
             self.send_to_peer(id, to, NO_TRANSFER_TIME, beat);

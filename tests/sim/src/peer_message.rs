@@ -25,7 +25,7 @@ pub enum PeerMessage {
         disk_is_low: bool,
         /// The highest log version that it supports.
         log_version: LogVersion,
-        /// The reading of its monotonic clock.
+        /// The reading of its boot clock.
         sent_at: ClockEcho,
         /// The receiver's last clock reading, echoed back. It proves that this beat was sent after that reading.
         echo: Option<ClockEcho>,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from datetime import timedelta
 
@@ -12,8 +13,8 @@ Seconds = float | timedelta
 # 1 in 2,000. The client therefore shortens every duration that a server grants by this fraction.
 RATE_TOLERANCE = 0.001
 
-# CLOCK_BOOTTIME keeps counting while the machine is suspended, as leases do.
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", None)
+# These clocks keep counting while the machine is suspended, as leases do.
+_CLOCK = getattr(time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
 
 def now() -> float:

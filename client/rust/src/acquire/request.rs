@@ -322,7 +322,9 @@ impl Acquire {
     /// original request, which was sent at the time `since`.
     pub(crate) fn into_replacement(mut self, since: SleepAwareInstant, id: String) -> Acquire {
         if self.wait.is_some_and(|wait| !wait.is_zero()) {
-            self.waits_since.get_or_insert(since);
+            // After a suspend, the permit of every waiting request seems expired. The suspend must not use up
+            // the wait of its replacement too.
+            self.waits_since = Some(self.waits_since.unwrap_or(since).without_sleep());
         }
         self.request.request_id = id;
         self.tries_before = 0;

@@ -1,8 +1,8 @@
 //! Cluster time: a single clock for the whole cluster, built from node clocks that may be wrong.
 //!
 //! The leader stamps each entry, and no node reads a clock to apply it. A stamp is the previous stamp plus the time that has
-//! elapsed on the leader's *monotonic* clock, so jumps of a wall clock do not affect it. An *anchor* pairs a stamp with a reading
-//! of the local monotonic clock.
+//! elapsed on the leader's *boot* clock. That is a monotonic clock which also counts sleep, so jumps of a wall
+//! clock do not affect it. An *anchor* pairs a stamp with a reading of the local boot clock.
 //!
 //! * A follower re-anchors its clock at each entry from the current leader. If it later becomes leader, its time lags by the
 //!   delivery delay of the last entry. That error is safe: buckets refill later and leases last longer.
@@ -26,7 +26,7 @@
 //!
 //! # Outages
 //!
-//! After a restart there is no anchor, because no monotonic clock measured the outage. Time stands still until the wall clocks of
+//! After a restart there is no anchor, because no boot clock measured the outage. Time stands still until the wall clocks of
 //! a quorum have been read. Then it advances by the shortest possible outage: from the upper median at the last stamp, which each
 //! entry carries, to the lower median now. So neither one wrong clock nor a delayed reading creates time, and with it quota.
 //!
@@ -45,7 +45,7 @@ pub use self::peer_clock::WALL_READING_AGE_MAX;
 use self::peer_clock::{PeerClock, WallReading};
 use super::members::NodeId;
 
-/// The maximum drift of a monotonic clock, in parts per million. This is the largest correction that NTP applies to a healthy
+/// The maximum drift of a boot clock, in parts per million. This is the largest correction that NTP applies to a healthy
 /// oscillator.
 const DRIFT_PPM_MAX: u64 = 500;
 
@@ -58,21 +58,21 @@ pub struct ClusterClock {
     peers: BTreeMap<NodeId, PeerClock>,
 }
 
-/// A reference point for computing cluster time from this node's monotonic clock. When that clock showed `monotonic`, cluster
+/// A reference point for computing cluster time from this node's boot clock. When that clock showed `boot`, cluster
 /// time was at least `stamp`.
 #[derive(Clone, Copy, Debug)]
 struct Anchor {
     stamp: Stamp,
-    monotonic: Nanos,
+    boot: Nanos,
     /// The Raft term of the leader that issued the timestamp in the `stamp` field, if known.
     term: Option<u64>,
 }
 
 impl Anchor {
-    /// Estimates the leader's cluster time at the local time `monotonic`, by adding the elapsed time to this timestamp. Subtracts
+    /// Estimates the leader's cluster time at the local time `boot`, by adding the elapsed time to this timestamp. Subtracts
     /// the maximum clock drift, so the estimate is never too high.
-    fn earliest_time_at(self, monotonic: Nanos) -> Stamp {
-        let elapsed = monotonic.saturating_sub(self.monotonic);
+    fn earliest_time_at(self, boot: Nanos) -> Stamp {
+        let elapsed = boot.saturating_sub(self.boot);
         // Count the drift twice, because this node's clock may run fast while the leader's clock runs slow.
         let drifted = elapsed.0.div_ceil(1_000_000) * 2 * DRIFT_PPM_MAX;
         self.stamp.after(elapsed.saturating_sub(Nanos(drifted)))
@@ -86,7 +86,7 @@ pub struct AppliedStamp {
     pub time: Stamp,
     /// The term of the leader that issued the timestamp. `None` for a snapshot, which does not record that term.
     pub term: Option<u64>,
-    /// The leader issued the timestamp at or before this time, measured on this node's monotonic clock.
+    /// The leader issued the timestamp at or before this time, measured on this node's boot clock.
     pub issued_no_later_than: Nanos,
     /// Whether the timestamp comes from the current leader, and so is recent. Any other timestamp may date from before an outage.
     pub is_from_current_leader: bool,
@@ -98,7 +98,7 @@ impl ClusterClock {
         ClusterClock { own_id, anchor: None, peers: BTreeMap::new() }
     }
 
-    /// Records a reading of a peer's wall clock. If `read_after` is set, the peer took the reading after this node's monotonic
+    /// Records a reading of a peer's wall clock. If `read_after` is set, the peer took the reading after this node's boot
     /// clock showed that value.
     pub fn record_peer(
         &mut self,
@@ -107,7 +107,7 @@ impl ClusterClock {
         read_after: Option<Nanos>,
         now: ClockReading,
     ) {
-        let lower_bound = WallReading { wall, at: now.monotonic };
+        let lower_bound = WallReading { wall, at: now.boot };
         // Messages can arrive out of order, or without `read_after`, so keep the more recent of the two upper bounds.
         let old_upper_bound = self.peers.get(&from).and_then(|peer| peer.upper_bound);
         let new_upper_bound = read_after.map(|at| WallReading { wall, at });
@@ -136,18 +136,18 @@ impl ClusterClock {
             // The clock starts, or the leader may have changed. Adopt that leader's time, even if it lags behind the old anchor.
             _ => entry_time,
         };
-        self.anchor = Some(Anchor { stamp, monotonic: issued_no_later_than, term });
+        self.anchor = Some(Anchor { stamp, boot: issued_no_later_than, term });
     }
 
     /// Moves the leader's cluster clock forward if the state machine's time is ahead of it, as happens when a backup is restored.
     ///
-    /// `applied_time` is the state machine's time, and `monotonic` is the current reading of this node's monotonic clock.
-    pub fn advance_to(&mut self, applied_time: Stamp, monotonic: Nanos) {
+    /// `applied_time` is the state machine's time, and `boot` is the current reading of this node's boot clock.
+    pub fn advance_to(&mut self, applied_time: Stamp, boot: Nanos) {
         let Some(anchor) = &mut self.anchor else { return };
-        let clock_time = anchor.stamp.after(monotonic.saturating_sub(anchor.monotonic));
+        let clock_time = anchor.stamp.after(boot.saturating_sub(anchor.boot));
         if clock_time.cluster < applied_time.cluster {
             anchor.stamp = applied_time;
-            anchor.monotonic = monotonic;
+            anchor.boot = boot;
         }
     }
 
@@ -176,7 +176,7 @@ impl ClusterClock {
                 cluster: applied_time.cluster + outage,
                 wall: wall_now_at_least.max(applied_time.wall),
             };
-            self.anchor = Some(Anchor { stamp, monotonic: now.monotonic, term: None });
+            self.anchor = Some(Anchor { stamp, boot: now.boot, term: None });
         }
         Some(wall_now_at_most)
     }
@@ -188,7 +188,7 @@ impl ClusterClock {
         let elapsed = if seeded_bug!("wall-clock-stamps") {
             wall_between(anchor.stamp.wall, now.wall)
         } else {
-            now.monotonic.saturating_sub(anchor.monotonic)
+            now.boot.saturating_sub(anchor.boot)
         };
         let mut stamp = anchor.stamp.after(elapsed);
         if let Some(wall_now_at_least) = self.lower_median(voters, now) {
@@ -243,7 +243,7 @@ impl ClusterClock {
                 wall_times.push(now.wall);
             } else if let Some(peer) = self.peers.get(id)
                 && let Some(reading) = reading_of(peer)
-                && let Some(wall) = reading.estimate_at(now.monotonic)
+                && let Some(wall) = reading.estimate_at(now.boot)
             {
                 wall_times.push(wall);
             }

@@ -1,7 +1,7 @@
 //! Bounds how old a peer's message is, by echoed timestamps.
 //!
 //! A reading of a peer's wall clock is only useful if its age is known, because a cut link or a suspended process can delay a
-//! message for a long time. So each process sends a timestamp from its own monotonic clock, and echoes the last timestamp that it
+//! message for a long time. So each process sends a timestamp from its own boot clock, and echoes the last timestamp that it
 //! received from the peer. A message that echoes one of this process's timestamps was sent after that time. This is the bound
 //! that NTP uses (RFC 5905), without its assumption of symmetric delays.
 
@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use super::members::NodeId;
 use tollgate_limiter::Nanos;
 
-/// A reading of the monotonic clock of one process. It means nothing to other processes, which only send it back to show that
+/// A reading of the boot clock of one process. It means nothing to other processes, which only send it back to show that
 /// their message is newer than the reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockEcho {
-    /// Identifies the process, because the monotonic clock restarts with each process.
+    /// Identifies the process, because the boot clock restarts with each process.
     pub process: u64,
-    /// The reading of that process's monotonic clock.
-    pub monotonic: Nanos,
+    /// The reading of that process's boot clock.
+    pub boot: Nanos,
 }
 
 /// The latest timestamp that this process received from each peer.
@@ -38,9 +38,9 @@ impl Echoes {
         self.process
     }
 
-    /// Wraps a reading of this process's monotonic clock as a timestamp, which is sent to all peers for them to echo.
-    pub fn timestamp(&self, monotonic: Nanos) -> ClockEcho {
-        ClockEcho { process: self.process, monotonic }
+    /// Wraps a reading of this process's boot clock as a timestamp, which is sent to all peers for them to echo.
+    pub fn timestamp(&self, boot: Nanos) -> ClockEcho {
+        ClockEcho { process: self.process, boot }
     }
 
     /// Returns the latest timestamp received from `peer`, to be sent back to it so that it can bound the age of this node's
@@ -63,7 +63,7 @@ impl Echoes {
         if let Some(sent) = sent {
             self.received.insert(peer, sent);
         }
-        echoed.filter(|timestamp| timestamp.process == self.process).map(|timestamp| timestamp.monotonic)
+        echoed.filter(|timestamp| timestamp.process == self.process).map(|timestamp| timestamp.boot)
     }
 }
 

@@ -56,7 +56,7 @@ pub enum PeerEvent {
         from: NodeId,
         /// The reading of the peer's wall clock.
         wall: WallTime,
-        /// The peer sent the report after this time on this node's monotonic clock, which bounds the report's age. `None` if
+        /// The peer sent the report after this time on this node's boot clock, which bounds the report's age. `None` if
         /// unknown.
         since: Option<Nanos>,
         /// The index of a log entry that the peer has applied.

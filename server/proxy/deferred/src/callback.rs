@@ -33,7 +33,7 @@ use tollgate_net::{
     secret::{Secret, SecretSource},
 };
 use tollgate_proxy_api::calls::{Event, FinishedCall};
-use tollgate_runtime::clock;
+use tollgate_runtime::clock::{self, BootInstant};
 use tollgate_store::{Callback, Delivery, Error, Record};
 use tollgate_vendors::route::Origin;
 use tracing::{debug, warn};
@@ -96,7 +96,7 @@ pub(crate) struct Receiver {
 #[derive(Default)]
 struct Webhook {
     in_flight: usize,
-    paused_until: Option<Instant>,
+    paused_until: Option<BootInstant>,
 }
 
 /// Whether a server can take further deliveries now.
@@ -210,7 +210,7 @@ impl Receiver {
     /// Clears expired pauses, forgets idle webhooks, and returns the server's resulting availability.
     fn update_availability(&self) -> Availability {
         let mut webhooks = self.webhooks.lock();
-        let now = Instant::now();
+        let now = BootInstant::now();
         webhooks.retain(|_, webhook| {
             webhook.paused_until.take_if(|until| *until <= now);
             webhook.in_flight > 0 || webhook.paused_until.is_some()
@@ -294,7 +294,7 @@ impl Callbacks {
         let is_overloaded = matches!(status.as_u16(), 429 | 502..=504);
         if is_overloaded {
             let pause = overload_pause(response.headers());
-            webhooks.lock().entry(webhook_hash).or_default().paused_until = Some(Instant::now() + pause);
+            webhooks.lock().entry(webhook_hash).or_default().paused_until = Some(BootInstant::now() + pause);
         }
         // Read and discard up to 64 KiB of the response, so that the connection can be reused.
         let _ = Limited::new(response.into_body(), 64 << 10).collect().await;

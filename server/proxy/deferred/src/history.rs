@@ -15,6 +15,7 @@ use std::{
 };
 
 use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 use tollgate_store::{CallId, Millis, Pause};
 use tollgate_vendors::verdict::{Cause, Reach};
 
@@ -49,7 +50,7 @@ pub struct LineHistory<Id = CallId> {
     overtaking_round: Option<Round>,
     pub throttled_calls: ThrottledCalls<Id>,
     /// The pause that the line keeps even if it has no call left, and its end.
-    kept_pause: Option<(Pause, Instant)>,
+    kept_pause: Option<(Pause, BootInstant)>,
     /// Counts probes, in order to pick them from different parts of the line. A *probe* is a single call that is sent to test
     /// whether a failing line works again.
     pub probes: usize,
@@ -265,12 +266,12 @@ impl<Id: Copy + Ord + std::hash::Hash> LineHistory<Id> {
 
     /// Remembers the line's pause after a write has ended as `unknown`. The store clears the pause of an empty line. Without this
     /// copy, writes that arrive one at a time during an outage would all be sent, and end as `unknown` too.
-    pub fn keep_pause(&mut self, pause: &Pause, now: Instant) {
+    pub fn keep_pause(&mut self, pause: &Pause, now: BootInstant) {
         self.kept_pause = Some((pause.clone(), now + pause.lasts));
     }
 
     /// The rest of the pause that was kept.
-    pub fn remaining_pause(&self, now: Instant) -> Option<Pause> {
+    pub fn remaining_pause(&self, now: BootInstant) -> Option<Pause> {
         let (pause, until) = self.kept_pause.as_ref().filter(|(_, until)| now < *until)?;
         Some(Pause { lasts: *until - now, ..pause.clone() })
     }

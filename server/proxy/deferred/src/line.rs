@@ -26,6 +26,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tollgate_proxy::Proxy;
+use tollgate_runtime::clock::BootInstant;
 use tollgate_store::{CallId, Line, Pause, ReadyCall};
 use tracing::{info, warn};
 
@@ -166,7 +167,7 @@ impl LineSender<'_> {
         has_new_calls: &Notify,
     ) -> Option<Pause> {
         // The store forgets the pause of a line that becomes empty. If that has happened, restore the pause from memory.
-        if let Some(pause) = self.history.lock().remaining_pause(Instant::now())
+        if let Some(pause) = self.history.lock().remaining_pause(BootInstant::now())
             && self.line.problem.is_empty()
         {
             return Some(pause);

@@ -19,6 +19,7 @@ use futures_util::future::join_all;
 use http::{HeaderMap, HeaderValue, header};
 use tokio::time::Instant;
 use tollgate_proxy::{Refusal, toolkit::Call};
+use tollgate_runtime::clock::BootInstant;
 use tollgate_store::{Attempt, Head, LoadedCall, LoadedRequest, Outcome, Pause, State};
 use tollgate_vendors::route::merge::{Batch, MergeRule, Part};
 use tracing::warn;
@@ -215,7 +216,7 @@ async fn stop_line_if_unaccounted(
             Progress::Inconclusive
         }
         AfterSplit::PauseLine => {
-            replayer.history.lock().keep_pause(&pause, Instant::now());
+            replayer.history.lock().keep_pause(&pause, BootInstant::now());
             Progress::Paused(pause)
         }
     }

@@ -13,6 +13,7 @@ use tollgate_proxy::{
     Reason, Refusal,
     toolkit::{Call, Failure},
 };
+use tollgate_runtime::clock::BootInstant;
 use tollgate_store::{LineId, LineLabels, Pause, ReadyCall, State, Store};
 use tollgate_vendors::verdict::{Cause, Judgement};
 
@@ -188,7 +189,7 @@ impl RetryPolicy<'_> {
             Consequence::Finish(state) => Decision::finish(state),
             Consequence::FinishAndPauseLine(state) => {
                 let pause = self.pause_after_attempt(classified);
-                self.history.lock().keep_pause(&pause, Instant::now());
+                self.history.lock().keep_pause(&pause, BootInstant::now());
                 Decision { next: NextState::Finish(state), progress: Progress::Paused(pause) }
             }
             Consequence::WaitForLimit => self.record_throttling_and_retry(classified, journal),

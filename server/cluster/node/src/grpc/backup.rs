@@ -67,7 +67,7 @@ impl Backups {
             let on = "the whole cluster".to_owned();
             return Err(ReplicaError::NotPermitted { permission, on }.into());
         }
-        let began = clock::monotonic();
+        let began = clock::boot();
         if !no_quorum {
             self.node.access.catch_up_as_node(timeout).await?;
         }
@@ -79,7 +79,7 @@ impl Backups {
         }
 
         // After catching up, the state has everything that was committed at `began`. With `no_quorum`, no such time is known.
-        let confirmed_ago = if no_quorum { None } else { Some(clock::monotonic().saturating_sub(began)) };
+        let confirmed_ago = if no_quorum { None } else { Some(clock::boot().saturating_sub(began)) };
         let cluster = self.node.cluster.clone();
         let encoded = task::spawn_blocking(move || {
             if no_quorum {

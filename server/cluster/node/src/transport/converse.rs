@@ -62,7 +62,7 @@ pub fn add_to_batch(batch: &mut PeerBatch, outgoing: Outgoing) -> usize {
                 digest_index,
                 digest,
                 disk_is_low,
-                told_at: Some(to_wire(ClockEcho { process, monotonic: now.monotonic })),
+                told_at: Some(to_wire(ClockEcho { process, boot: now.boot })),
                 heard: echo.map(to_wire),
                 rules: LogVersion::LATEST.0,
             });
@@ -139,12 +139,12 @@ fn deliver_beat(beat: Beat, from: NodeId, replica: &ReplicaHandle, echoes: &Mute
     replica.deliver(PeerEvent::Beat { from, wall, since, digest_index, digest, disk_is_low, log_version });
 }
 
-fn to_wire(ClockEcho { process, monotonic }: ClockEcho) -> v1::Moment {
-    v1::Moment { process, monotonic_ns: monotonic.0 }
+fn to_wire(ClockEcho { process, boot }: ClockEcho) -> v1::Moment {
+    v1::Moment { process, monotonic_ns: boot.0 }
 }
 
 fn from_wire(v1::Moment { process, monotonic_ns }: v1::Moment) -> ClockEcho {
-    ClockEcho { process, monotonic: Nanos(monotonic_ns) }
+    ClockEcho { process, boot: Nanos(monotonic_ns) }
 }
 
 /// Why a Raft message is dropped before it reaches the replica. Some of these faults would make the raft crate panic.

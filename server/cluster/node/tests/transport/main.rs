@@ -222,10 +222,10 @@ async fn a_status_report_echoes_the_last_timestamp_received_from_the_peer() {
 
     // Node 1 has not heard from node 2 yet, so it has nothing to echo.
     assert_eq!(node2.next_echoed_clock().await, None);
-    let before = clock::monotonic();
+    let before = clock::boot();
     node2.send_status_report();
     node1.next_echoed_clock().await;
-    let received_at = clock::monotonic();
+    let received_at = clock::boot();
     node1.send_status_report();
     let since = node2.next_echoed_clock().await.expect("the status report must echo a clock reading");
     assert!(before <= since && since <= received_at);

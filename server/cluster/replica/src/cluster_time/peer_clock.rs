@@ -39,7 +39,7 @@ impl PeerClock {
     }
 }
 
-/// A reading of a peer's wall clock, paired with a time on this node's monotonic clock.
+/// A reading of a peer's wall clock, paired with a time on this node's boot clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WallReading {
     pub wall: WallTime,
@@ -47,10 +47,10 @@ pub(super) struct WallReading {
 }
 
 impl WallReading {
-    /// Estimates what the peer's wall clock shows when this node's monotonic clock shows `monotonic`. Returns `None` if the
+    /// Estimates what the peer's wall clock shows when this node's boot clock shows `boot`. Returns `None` if the
     /// reading is too old.
-    pub(super) fn estimate_at(self, monotonic: Nanos) -> Option<WallTime> {
-        let age = monotonic.saturating_sub(self.at);
+    pub(super) fn estimate_at(self, boot: Nanos) -> Option<WallTime> {
+        let age = boot.saturating_sub(self.at);
         if age > WALL_READING_AGE_MAX {
             return None;
         }
@@ -59,7 +59,7 @@ impl WallReading {
 
     /// How far the peer's wall clock is ahead of this node's, according to this reading.
     fn offset_ns(self, now: ClockReading) -> Option<i64> {
-        let peer_wall = self.estimate_at(now.monotonic)?;
+        let peer_wall = self.estimate_at(now.boot)?;
         Some(peer_wall.0.saturating_sub(now.wall.0))
     }
 }

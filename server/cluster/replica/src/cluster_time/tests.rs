@@ -15,24 +15,20 @@ const DAY_MS: i64 = 86_400_000;
 /// The time of the last log entry in most tests.
 const LAST_STAMP: Stamp = stamp_at(cluster_ms(500), wall_ms(10_000));
 
-/// What this node's monotonic clock and wall clock show.
-fn local_clocks(monotonic: Nanos, wall: WallTime) -> ClockReading {
-    ClockReading { monotonic, wall }
+/// What this node's boot clock and wall clock show.
+fn local_clocks(boot: Nanos, wall: WallTime) -> ClockReading {
+    // Cluster time must not depend on the monotonic clock, which stands still while a machine sleeps.
+    ClockReading { monotonic: Nanos::ZERO, boot, wall }
 }
 
 /// Records a peer's clock that was read without delay.
 fn record_peer_clock(clock: &mut ClusterClock, peer: NodeId, wall: WallTime, now: ClockReading) {
-    clock.record_peer(peer, wall, Some(now.monotonic), now);
+    clock.record_peer(peer, wall, Some(now.boot), now);
 }
 
 /// An entry of the current leader (`is_from_current_leader`), in term 2. It arrives without delay, at the local time `before`.
 fn fresh_entry(state: Stamp, now: ClockReading) -> AppliedStamp {
-    AppliedStamp {
-        time: state,
-        term: Some(2),
-        issued_no_later_than: now.monotonic,
-        is_from_current_leader: true,
-    }
+    AppliedStamp { time: state, term: Some(2), issued_no_later_than: now.boot, is_from_current_leader: true }
 }
 
 const fn stamp_at(cluster: ClusterTime, wall: WallTime) -> Stamp {
@@ -312,21 +308,21 @@ fn a_peer_clock_reading_older_than_3_seconds_is_ignored_when_resuming_cluster_ti
 
 proptest! {
     /// Whatever the wall clocks do: a leader's time never goes backwards, and while its clock has an anchor it
-    /// advances exactly as its monotonic clock does.
+    /// advances exactly as its boot clock does.
     #[test]
-    fn cluster_time_advances_exactly_with_the_leaders_monotonic_clock(
+    fn cluster_time_advances_exactly_with_the_leaders_boot_clock(
         steps in prop::collection::vec((0_u64..5_000, -DAY_MS..DAY_MS, -DAY_MS..DAY_MS), 1..40),
     ) {
         let mut clock = ClusterClock::new(THIS_NODE);
         clock.follow(fresh_entry(stamp_at(cluster_ms(1_000), wall_ms(1_000)), local_clocks(uptime_ms(0), wall_ms(1_000))));
-        let mut monotonic_ms = 0;
+        let mut boot_ms = 0;
         let mut last = stamp_at(cluster_ms(1_000), wall_ms(1_000));
         for (step_ms, own_ms, peer_ms) in steps {
-            monotonic_ms += step_ms;
-            let now = local_clocks(uptime_ms(monotonic_ms), wall_ms(own_ms));
+            boot_ms += step_ms;
+            let now = local_clocks(uptime_ms(boot_ms), wall_ms(own_ms));
             record_peer_clock(&mut clock, 2, wall_ms(peer_ms), now);
             let stamp = clock.stamp(last, VOTERS, now);
-            prop_assert_eq!(stamp.cluster, cluster_ms(1_000 + monotonic_ms));
+            prop_assert_eq!(stamp.cluster, cluster_ms(1_000 + boot_ms));
             prop_assert!(stamp.wall >= last.wall);
             last = stamp;
         }

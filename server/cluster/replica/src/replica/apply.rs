@@ -34,7 +34,7 @@ impl<C> Replica<C> {
         for _ in 0..count {
             let Some(entry) = self.committed.pop_front() else { break };
             last = Some(entry.index);
-            let arrived_at = self.arrivals.take(entry.index).unwrap_or(now.monotonic);
+            let arrived_at = self.arrivals.take(entry.index).unwrap_or(now.boot);
             match entry.get_entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => self.apply_empty(entry.index, entry.term),
                 EntryType::EntryNormal => {

@@ -108,7 +108,7 @@ impl<C> Replica<C> {
         }
         batch.entries = ready.take_entries();
         self.node.mut_store().append(batch.entries.clone());
-        let arrived_at = now.monotonic;
+        let arrived_at = now.boot;
         self.arrivals.record(&batch.entries, arrived_at);
         if ready.must_sync() {
             batch.hard_state = Some(ready.hs().cloned().unwrap_or_else(|| self.node.raft.hard_state()));

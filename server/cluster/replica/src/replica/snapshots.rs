@@ -190,7 +190,7 @@ impl<C> Replica<C> {
         self.clock.follow(AppliedStamp {
             time: machine.limiter().now(),
             term: None,
-            issued_no_later_than: now.monotonic,
+            issued_no_later_than: now.boot,
             is_from_current_leader: false,
         });
         self.machine = machine;

@@ -11,6 +11,7 @@ use tollgate_client::{
     Error,
     v1::{ReportWriteRequest, ReportWriteResponse},
 };
+use tollgate_runtime::clock::BootInstant;
 
 use crate::state::{
     cache::{ReaderPresence, Readers},
@@ -83,7 +84,7 @@ impl Invalidation {
         instance: &Instance,
         time_limit: Duration,
     ) -> Result<ReportWriteResponse, Error> {
-        let requested_at = Instant::now();
+        let requested_at = BootInstant::now();
         let response = self.send(&instance.upstream, &instance.name, time_limit).await?;
         *instance.readers.presence.lock() = if response.is_cached || instance.upstream.config.has_cache() {
             ReaderPresence::Present

@@ -8,7 +8,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use http::{HeaderMap, HeaderName};
-use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 
 use super::connect::Connection;
 use crate::parts::headers::list;
@@ -32,7 +32,7 @@ const IDLE_CONNECTIONS_MAX: usize = 512;
 
 pub struct IdleConnection {
     pub connection: Connection,
-    since: Instant,
+    since: BootInstant,
     /// The connection has not carried a request yet. Servers often have a different idle timeout for such connections.
     is_fresh: bool,
     /// The idle timeout in the `Keep-Alive` header of the connection's last response.
@@ -77,11 +77,11 @@ impl Timeout {
 
 impl IdleConnection {
     pub fn fresh(connection: Connection) -> IdleConnection {
-        IdleConnection { connection, since: Instant::now(), is_fresh: true, announced: None }
+        IdleConnection { connection, since: BootInstant::now(), is_fresh: true, announced: None }
     }
 
     pub fn used(connection: Connection, announced: Option<Duration>) -> IdleConnection {
-        IdleConnection { connection, since: Instant::now(), is_fresh: false, announced }
+        IdleConnection { connection, since: BootInstant::now(), is_fresh: false, announced }
     }
 }
 
@@ -123,7 +123,7 @@ impl IdleConnections {
     /// Removes and returns a usable idle connection. Picks the oldest of the `rotation_size` most recently used connections. That
     /// keeps these connections alive by using them in rotation, and lets any others expire.
     pub fn take(&mut self, rotation_size: usize) -> Option<IdleConnection> {
-        let now = Instant::now();
+        let now = BootInstant::now();
         let is_usable = |index: &usize| {
             let idle = &self.connections[*index];
             now < idle.since + self.usable_for(idle.is_fresh, idle.announced, Duration::ZERO)
@@ -141,7 +141,7 @@ impl IdleConnections {
     /// Every call runs this, so it compares only times, and skips the connections that are young enough for any timeout. A closed
     /// connection counts until the sweep that its closing triggers.
     pub fn count_usable(&self, lead: Duration, enough: usize) -> usize {
-        let now = Instant::now();
+        let now = BootInstant::now();
         let safe_age = self.safe_age(lead);
         let old_count = self.connections.partition_point(|idle| idle.since + safe_age <= now);
         let young_count = (self.connections.len() - old_count).min(enough);
@@ -168,6 +168,10 @@ impl IdleConnections {
         let mut refuses_idle = false;
         self.connections.retain(|idle| {
             let age = idle.since.elapsed();
+            // Only a machine that has slept finds a connection so old, and it has missed the vendor's closing.
+            if age > TIMEOUT_MAX + MARGIN {
+                return false;
+            }
             let timeout = if idle.is_fresh { &mut self.fresh_timeout } else { &mut self.used_timeout };
             if idle.connection.is_closed() {
                 refuses_idle |= idle.is_fresh && age < TIMEOUT_MIN;
@@ -305,5 +309,15 @@ mod tests {
         sleep(Duration::from_secs(20)).await;
         idle.sweep();
         assert!(is_usable_after(idle, None, 15_000).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_seems_open_after_the_machine_has_slept_does_not_raise_the_timeout() {
+        let idle = &mut IdleConnections::default();
+        let (connection, _vendor) = connect().await;
+        idle.add(IdleConnection::used(connection, None));
+        sleep(Duration::from_secs(3_600)).await;
+        idle.sweep();
+        assert!(!is_usable_after(idle, None, 15_000).await);
     }
 }

@@ -10,6 +10,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tollgate_client::{Client, Error, v1::CheckTokenResponse};
+use tollgate_runtime::clock::BootInstant;
 
 use crate::parts::{reason::Reason, refusal::Refusal};
 
@@ -48,7 +49,7 @@ pub struct Tokens {
     client: Client,
     are_required: bool,
     /// The cached checks with their start times, keyed by the token's secret and the resource.
-    checks: Mutex<LruCache<(String, String), (Instant, Check)>>,
+    checks: Mutex<LruCache<(String, String), (BootInstant, Check)>>,
 }
 
 impl Tokens {
@@ -123,9 +124,9 @@ impl Tokens {
     fn cached_check(&self, secret: &str, resource: &str) -> Check {
         let mut checks = self.checks.lock();
         let key = (secret.to_owned(), resource.to_owned());
-        let (began, check) = checks.get_or_insert_mut(key, || (Instant::now(), Check::default()));
+        let (began, check) = checks.get_or_insert_mut(key, || (BootInstant::now(), Check::default()));
         if began.elapsed() >= CACHED_FOR {
-            *began = Instant::now();
+            *began = BootInstant::now();
             *check = Check::default();
         }
         check.clone()

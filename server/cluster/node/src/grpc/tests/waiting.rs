@@ -150,6 +150,7 @@ async fn max_wait_is_not_shortened_in_a_batch_without_a_deadline() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run `just test-long`"]
 async fn ten_thousand_waiting_requests_do_not_block_a_release_on_their_connection() {
     let node = TestNode::leader(queue_waiters_forever).await;
     let waiters: Vec<_> = (0..10_000)

@@ -141,7 +141,7 @@ impl Cluster {
         let wall = self.read_clocks(from).wall;
         let log_version = self.nodes[&from].max_log_version;
         for to in self.nodes.keys().copied().filter(|to| *to != from).collect::<Vec<_>>() {
-            let since = Some(self.read_clocks(to).monotonic);
+            let since = Some(self.read_clocks(to).boot);
             let report =
                 PeerEvent::Beat { from, wall, since, digest_index, digest, disk_is_low, log_version };
             self.send(from, to, MESSAGE_DELAY_MS, report);
@@ -182,8 +182,10 @@ impl Cluster {
     fn read_clocks(&self, id: NodeId) -> ClockReading {
         let node = &self.nodes[&id];
         let wall_ms = self.now_ms.saturating_add_signed(node.wall_clock_offset_ms);
+        let monotonic = Nanos::from_millis(self.now_ms - node.started_ms);
         ClockReading {
-            monotonic: Nanos::from_millis(self.now_ms - node.started_ms),
+            monotonic,
+            boot: monotonic,
             wall: WallTime(i64::try_from(wall_ms * 1_000_000).unwrap()),
         }
     }

@@ -12,6 +12,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, timeout, timeout_at},
 };
+use tollgate_runtime::clock::BootInstant;
 use tracing::{info, warn};
 
 use super::{
@@ -66,7 +67,7 @@ struct State {
     /// Whether the store has suspended the last refresh.
     was_suspended: bool,
     /// The earliest time for the next refresh. `None`: at once.
-    next_refresh: Option<Instant>,
+    next_refresh: Option<BootInstant>,
     failure: Option<RefreshError>,
     failures_in_a_row: u32,
 }
@@ -147,7 +148,7 @@ impl Grant {
     /// `api_endpoint` is the endpoint of the rejected call, not the token endpoint.
     pub fn reject(&self, secret: &Arc<str>, api_endpoint: &str, is_doubtful: bool) -> bool {
         let mut state = self.state.lock();
-        let now = Instant::now();
+        let now = BootInstant::now();
         let is_already_replaced = state.token.as_ref().is_none_or(|token| *token.secret != **secret);
         if state.is_current_token_rejected() || is_already_replaced {
             return true;
@@ -198,7 +199,8 @@ impl Grant {
     }
 
     fn refresh_if_due(self: &Arc<Grant>, state: &mut State, trigger: Trigger) {
-        let may_start = !state.is_refreshing && state.next_refresh.is_none_or(|time| time <= Instant::now());
+        let may_start =
+            !state.is_refreshing && state.next_refresh.is_none_or(|time| time <= BootInstant::now());
         let is_still_suspended = state.was_suspended && self.context.suspension_reason(trigger).is_some();
         let is_shutting_down = || self.context.refreshes.is_closed();
         if self.needs_refresh(state) && may_start && !is_still_suspended && !is_shutting_down() {
@@ -238,7 +240,7 @@ impl Grant {
             }
         };
         state.is_refreshing = false;
-        state.next_refresh = Some(Instant::now() + pause);
+        state.next_refresh = Some(BootInstant::now() + pause);
         self.changed.notify_waiters();
     }
 

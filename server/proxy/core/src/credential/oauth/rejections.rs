@@ -8,7 +8,7 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 
 /// The budget holds this many refreshes, and gains one in each interval.
 const CAPACITY: u32 = 4;
@@ -22,7 +22,7 @@ const ENDPOINTS_MAX: usize = 256;
 #[derive(Default)]
 pub struct Rejections {
     /// When the budget is full again.
-    full_at: Option<Instant>,
+    full_at: Option<BootInstant>,
     /// The endpoints that have accepted a token of the grant.
     working_endpoints: HashSet<String>,
     /// The rejections since the current token was last accepted. `None` if it has not been accepted yet.
@@ -39,7 +39,7 @@ impl Rejections {
 
     /// Records a rejection of the current token, and returns whether to refresh it. `is_doubtful` means that the response may
     /// be about the call rather than the token, as a 403 often is.
-    pub fn record_rejected(&mut self, endpoint: &str, is_doubtful: bool, now: Instant) -> bool {
+    pub fn record_rejected(&mut self, endpoint: &str, is_doubtful: bool, now: BootInstant) -> bool {
         self.in_a_row = self.in_a_row.map(|count| count + 1);
         let is_streak = self.in_a_row.is_some_and(|count| count >= STREAK);
         // A rejection by an endpoint that used to work suggests expiry. A doubtful one does so only as part of a streak.
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn rejections_for_a_missing_scope_do_not_exhaust_the_refresh_budget() {
         let mut rejections = Rejections::default();
-        let now = Instant::now();
+        let now = BootInstant::now();
         let mut wasted = 0;
         for _ in 0..20 {
             rejections.record_accepted("GET /contacts");
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn constant_rejections_cause_fewer_than_ten_token_refreshes_in_ten_minutes() {
         let mut rejections = Rejections::default();
-        let start = Instant::now();
+        let start = BootInstant::now();
         let refreshes = (0..600).filter(|second| {
             if second % 4 == 0 {
                 rejections.record_accepted("POST /graphql");

@@ -1,7 +1,8 @@
 //! Whether any proxy caches a resource's responses. Such a proxy is called a *reader*.
 
 use parking_lot::Mutex;
-use tokio::{sync::RwLock, time::Instant};
+use tokio::sync::RwLock;
+use tollgate_runtime::clock::BootInstant;
 
 /// Tracks whether any proxy caches a resource's responses. While no proxy does, calls that change the vendor's data need not be
 /// reported to the cluster.
@@ -21,7 +22,7 @@ pub enum ReaderPresence {
     Present,
     Absent {
         /// When the proxy sent the last request to which the cluster replied that no proxy caches.
-        confirmed: Instant,
+        confirmed: BootInstant,
         /// A request to confirm the absence again is in flight.
         is_renewing: bool,
     },

@@ -16,7 +16,7 @@ use std::{
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 use tollgate_vendors::usage::{Inputs, Prompt, Tokens, UsageForm};
 
 use super::AMOUNT_MAX;
@@ -82,7 +82,7 @@ struct History {
     /// The total tokens of recent responses, by response id. They count as input of a prompt that continues that conversation.
     responses: LruCache<String, u64>,
     /// When each block (section) of a prompt was last sent, by its hash. Recent blocks are assumed to be in the vendor's cache.
-    blocks_sent_at: LruCache<u64, Instant>,
+    blocks_sent_at: LruCache<u64, BootInstant>,
     /// The calls that the vendor still runs in the background. Maps the response's id to the unreleased permit's id and the call.
     background: LruCache<String, (String, LlmCall)>,
 }
@@ -154,7 +154,7 @@ impl Prompts {
     pub fn learn_input(&self, call: &LlmCall, input: u64, earlier: Option<u64>) {
         let mut history = self.0.lock();
         let size = call.prompt.size();
-        let now = Instant::now();
+        let now = BootInstant::now();
         for (block, _) in &call.prompt.blocks {
             history.blocks_sent_at.put(*block, now);
         }

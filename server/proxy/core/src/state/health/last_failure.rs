@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 use tollgate_vendors::verdict::Cause;
 use tracing::warn;
 
@@ -29,7 +29,7 @@ pub struct LastFailure(Mutex<State>);
 #[derive(Default)]
 struct State {
     /// The last failure that made the upstream unhealthy. It stays after a success, so that a quick relapse is not logged again.
-    last: Option<(Instant, Refusal)>,
+    last: Option<(BootInstant, Refusal)>,
     /// Consecutive failures since the last successful call.
     in_a_row: u32,
 }
@@ -45,7 +45,7 @@ impl LastFailure {
             state.last = None;
             return;
         }
-        let previous = state.last.replace((Instant::now(), refusal.clone()));
+        let previous = state.last.replace((BootInstant::now(), refusal.clone()));
         drop(state);
         let is_repeat = previous.is_some_and(|(failed_at, previous)| {
             previous.reason == refusal.reason && failed_at.elapsed() <= QUIET_FOR

@@ -8,8 +8,8 @@ use std::{
 
 use http::StatusCode;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use tollgate_presentation::text::by_cause;
+use tollgate_runtime::clock::BootInstant;
 use tollgate_vendors::verdict::Cause;
 
 use super::Source;
@@ -53,7 +53,7 @@ pub struct RecentCalls {
 }
 
 struct Period {
-    end: Instant,
+    end: BootInstant,
     calls: u64,
     failures: BTreeMap<Failure, u64>,
 }
@@ -121,7 +121,7 @@ impl RecentCalls {
         }
         let mut periods = self.periods.lock();
         periods.retain(|period| period.end.elapsed() < WINDOW);
-        periods.push_back(Period { end: Instant::now(), calls, failures });
+        periods.push_back(Period { end: BootInstant::now(), calls, failures });
         // The two counters are not read in one step, so they may disagree.
         (calls, cached.min(calls))
     }

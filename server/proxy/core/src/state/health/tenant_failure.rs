@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 
 use crate::{config::Tenant, parts::reason::Reason};
 
@@ -32,7 +32,7 @@ pub struct RefusedTenants(Mutex<BTreeMap<String, RefusedCalls>>);
 struct RefusedCalls {
     failure: TenantFailure,
     count: u64,
-    last_at: Instant,
+    last_at: BootInstant,
 }
 
 impl RefusedTenants {
@@ -44,7 +44,7 @@ impl RefusedTenants {
         if by_instance.len() < REFUSED_TENANTS_MAX {
             by_instance.insert(
                 instance,
-                RefusedCalls { failure, count: earlier_count + 1, last_at: Instant::now() },
+                RefusedCalls { failure, count: earlier_count + 1, last_at: BootInstant::now() },
             );
         }
     }

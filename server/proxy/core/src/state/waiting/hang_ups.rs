@@ -13,7 +13,8 @@ use std::{
 
 use lru::LruCache;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
+use tollgate_runtime::clock::BootInstant;
 
 /// A hang-up sooner than this is treated as a cancellation, not as a timeout.
 const TIMEOUT_MIN: Duration = Duration::from_millis(250);
@@ -53,7 +54,7 @@ struct CallerHistory {
 
 #[derive(Clone, Copy)]
 struct HangUp {
-    at: Instant,
+    at: BootInstant,
     /// How long the call had waited.
     after: Duration,
 }
@@ -61,7 +62,7 @@ struct HangUp {
 #[derive(Clone, Copy)]
 struct TimeoutEstimate {
     timeout: Duration,
-    last_hang_up: Instant,
+    last_hang_up: BootInstant,
     is_confirmed: bool,
 }
 
@@ -86,7 +87,7 @@ impl HangUps {
             return;
         }
         let mut histories = self.0.lock();
-        let now = Instant::now();
+        let now = BootInstant::now();
         let history = histories.get_or_insert_mut(caller, CallerHistory::default);
         history.remember(now, after);
         history.infer_timeout(now, after);
@@ -128,7 +129,7 @@ impl HangUps {
 
 impl CallerHistory {
     /// Adds a hang-up, and forgets the oldest ones.
-    fn remember(&mut self, now: Instant, after: Duration) {
+    fn remember(&mut self, now: BootInstant, after: Duration) {
         self.recent.retain(|hang_up| now - hang_up.at < REMEMBERED_FOR);
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
@@ -137,7 +138,7 @@ impl CallerHistory {
     }
 
     /// Updates the estimate if enough recent calls have hung up after a wait that is similar to `after`.
-    fn infer_timeout(&mut self, now: Instant, after: Duration) {
+    fn infer_timeout(&mut self, now: BootInstant, after: Duration) {
         let is_similar = |other: &&HangUp| are_similar(other.after, after);
         let similar = || self.recent.iter().filter(is_similar);
         let half_of_recent = self.recent.len().div_ceil(2);

@@ -9,6 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tollgate_runtime::clock::BootInstant;
 
 use crate::state::labels::Labels;
 
@@ -33,7 +34,7 @@ struct State {
 /// A call that was rejected because it could not get a permit in time.
 #[derive(Clone, Copy)]
 struct RefusedCall {
-    at: Instant,
+    at: BootInstant,
     /// How long it would have had to wait.
     permit_in: Duration,
 }
@@ -97,7 +98,7 @@ impl Waiters {
 
     /// Records for the health check that a call was rejected, and would have had to wait for `permit_in` to get a permit.
     pub fn record_refusal(&self, permit_in: Duration) {
-        self.0.lock().last_refusal = Some(RefusedCall { at: Instant::now(), permit_in });
+        self.0.lock().last_refusal = Some(RefusedCall { at: BootInstant::now(), permit_in });
     }
 
     /// Ends the effect of the last refusal on the health check.
