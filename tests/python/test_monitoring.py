@@ -97,12 +97,18 @@ def test_promtool_accepts_the_metrics(cluster, fleet):
         promtool("check", "metrics", text="".join(line for line in lines if "tollgate_counter_bytes" not in line))
 
 
-@pytest.mark.parametrize("alerts", [ALERTS, *RELEASED.glob("*/files/alerts.yml")], ids=lambda file: file.parts[-3])
-def test_alerts_fire_on_the_metrics_of_a_real_cluster(cluster, fleet, alerts, tmp_path):
-    # Between the two looks is a minute's work, which goes on and on.
+@pytest.fixture(scope="module")
+def minute_of_work(cluster, fleet):
+    """The nodes' metrics before and after. The tests share one minute, because each further one would use up more quota."""
     before = [series(node) for node in cluster.nodes]
     fleet.work()
-    after = [series(node) for node in cluster.nodes]
+    return before, [series(node) for node in cluster.nodes]
+
+
+@pytest.mark.parametrize("alerts", [ALERTS, *RELEASED.glob("*/files/alerts.yml")], ids=lambda file: file.parts[-3])
+def test_alerts_fire_on_the_metrics_of_a_real_cluster(cluster, minute_of_work, alerts, tmp_path):
+    # Between the two looks is a minute's work, which goes on and on.
+    before, after = minute_of_work
     # What would take too long for a test: ten calls a minute hold their permits for 400 s each, and thousands wait.
     drawn_out = {
         'tollgate_held_seconds_total{resource="vendor/slow"}': f"0+{10 * 400}x{MINUTES}",
