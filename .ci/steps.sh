@@ -1,12 +1,12 @@
 # shellcheck shell=bash
 # The steps of .ci/run. Write one command a line: in `a && b`, `set -e` ignores a failure of `a`.
 
-# These settings shorten the build. A panic names its line without debug information. With few codegen units, less shared code is
-# compiled twice. Optimising the C dependencies would take as long as building the server.
-export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_DEBUG=0 CFLAGS=-O1
+# These settings shorten the build. With few codegen units, less shared code is compiled twice. Optimising the C
+# dependencies would take as long as building the server.
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CFLAGS=-O1
 export CARGO_PROFILE_DEV_CODEGEN_UNITS=2 CARGO_PROFILE_DEV_BUILD_OVERRIDE_CODEGEN_UNITS=2
-# All Go code uses the race detector, so that the standard library is compiled only once.
-export GOFLAGS=-race
+# All Go code uses the race detector, so that the standard library is compiled only once, and without debug information.
+export GOFLAGS='-race -gcflags=all=-dwarf=false -ldflags=-w'
 export PATH=$PATH:$PWD/target/tools/bin PYTEST_ADDOPTS="-rs --durations=10"
 
 # The kernel would otherwise clear several huge pages for each of the thousands of processes that the tests start.
@@ -32,11 +32,12 @@ client_python() {
   echo "$PWD/target/client-python/$("${PYTHON:-python3}" -c 'import sys; print("%d.%d" % sys.version_info[:2])')/bin/python"
 }
 
-install_tools() { .ci/install-tools; }
+install_tools() { .ci/install-tools ${TOLLGATE_TEST_ALL:+--all}; }
 
 formatting() {
   has rustfmt --version || return $skipped
   cargo fmt --all --check
+  rustfmt --edition 2024 --check tests/packages/rust-client/main.rs
 }
 
 licences() {
@@ -55,16 +56,35 @@ prepare_other_languages() {
   go build -C "$adapters/go" -o "$PWD/target/go-adapter"
 }
 
+# A command that also selects these packages gets the features of the whole workspace, and so reuses its build.
+same_features=(-p tollgate-server -p workspace-hack)
+# The unit tests of the simulator and the torture test.
+harness_tests=("${same_features[@]}" -p tollgate-sim -p tollgate-e2e --lib --bin torture)
+
 # This also builds the binary. With --workspace, the features match those of all later commands.
 build_and_lint_rust() {
   [ -n "${CLIPPY_ARGS:-}" ] || .ci/skip missing "Rust's lints: clippy is missing"
-  cargo test --quiet --workspace --all-targets --no-run
+  cargo build --quiet --workspace --bins --examples --tests --bench '*'
   # The long suites have `test = false`, so they must be named.
   cargo test --quiet --workspace --test '*' --no-run
+  cargo test --quiet "${harness_tests[@]}" --no-run
+}
+
+generated_code() {
+  cargo build --quiet "${same_features[@]}" -p tollgate-protogen --features tollgate-protogen/compiler --bin protogen
+  target/debug/protogen target/generated
+  diff --recursive --brief target/generated proto/src/generated || { echo "run: just proto"; exit 1; }
 }
 
 # The README's test command.
 rust_tests() { cargo test --workspace; }
+
+slow_rust_tests() {
+  cargo test --quiet --workspace --tests -- --ignored --skip on_postgres
+  cargo test --quiet --workspace --test replica --test conformance
+  cargo test --quiet "${harness_tests[@]}"
+  e2e isolation:: prefetch:: slow_disk::
+}
 
 command_line_tests() { cargo test --workspace --test cli; }
 
@@ -76,11 +96,33 @@ store_in_postgres() {
   server/proxy/store/test-postgres
 }
 
-wire() { cargo test --workspace --test wire; }
+# Runs the tests of tests/e2e whose names contain one of the arguments.
+e2e() { cargo test --workspace --test e2e -- "$@"; }
 
-shares_of_a_rate() { cargo test --workspace --test fleet --test overload --test vendor; }
+wire() {
+  e2e wire::
+  cargo test --workspace --test high_concurrency
+}
 
-torture() { cargo test --workspace --test torture -- --nocapture; }
+# Fleets of workers exceed no limit at a strict vendor. `shares_of_a_rate` also judges how much of it they use.
+limits_at_vendors() {
+  e2e fleet::
+  unset TOLLGATE_TEST_ALL
+  e2e vendor:: --skip lowered_limits::
+}
+
+shares_of_a_rate() {
+  cargo test --quiet --workspace --test vendors
+  e2e overload::
+  e2e vendor::
+}
+
+torture() { e2e torture:: --nocapture; }
+
+macos() {
+  has target/tools/minimum-rust/bin/cargo --version || return $skipped
+  .ci/check-macos
+}
 
 # `just nightly` builds the last release from its commit. This step uses the release's binary, if it lies beside the checkout.
 rolling_upgrade() {
@@ -96,9 +138,10 @@ rolling_upgrade() {
   tests/released/upgrade "target/tollgate-$version"
 }
 
-# The controller at simulated vendors, seeds 1 to 350, and the seeded bugs, each of which a checker must catch.
+# Seeds 1 to 350, and the seeded bugs, each of which a checker must catch.
 simulations() {
-  cargo test --quiet --workspace --test vendors
+  cargo test --quiet --workspace --test simulation
+  cargo test --quiet --workspace --test vendors causes_no_refusals
   target/debug/simulate --first 1 --seeds 350 --no-minimise
   target/debug/seeded_bugs
 }
@@ -106,6 +149,8 @@ simulations() {
 # Lints and type-checks the code that no client's `run-tests` covers.
 lint_other_languages() {
   TOLLGATE=$binary tests/proxy/run --lint
+  tests/packages/run --lint
+  if has actionlint --version; then actionlint; fi
   lint_scripts
   lint_python
   TOLLGATE=$binary tools/reference/run --check
@@ -154,6 +199,8 @@ manual() { TOLLGATE=$binary tests/python/run test_programs.py test_manual.py; }
 
 packages() { TOLLGATE=$binary tests/packages/run; }
 
+rust_client_package() { TOLLGATE=$binary tests/packages/rust-client/run; }
+
 proxy() { TOLLGATE=$binary tests/proxy/run; }
 
 # Runs the scenarios that every client must pass: conformance ADAPTER
@@ -186,8 +233,7 @@ go_client() {
 # All clients behind load balancers and proxies. This step needs the package that typescript_client builds.
 networks() {
   local all
-  cargo build --quiet --workspace --profile test --example rust-adapter
-  all="$PWD/target/debug/examples/rust-adapter;$(client_python) $adapters/python.py"
+  all="$PWD/target/debug/rust-adapter;$(client_python) $adapters/python.py"
   if has node --version; then all+=";node $adapters/typescript.mjs"; fi
   if has go version; then all+=";$PWD/target/go-adapter"; fi
   TOLLGATE=$binary ADAPTER=$all tests/networks/run

@@ -33,6 +33,8 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with: { persist-credentials: false }
+      - name: Compare the tag with the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - if: runner.os == 'Linux'
         run: |
           sudo apt-get update
@@ -45,12 +47,7 @@ jobs:
           name=tollgate-${GITHUB_REF_NAME#v}-macos-aarch64
           mkdir -p "$name" target/dist
           cp target/production/tollgate LICENSE "$name"
-          # tools/dist packs only for Linux, but can collect the licences for any target.
-          PYTHONPATH=tools/dist python3 - >"$name/THIRD-PARTY" <<'END'
-          import notices
-          notices.target_of = lambda machine: f"{machine}-apple-darwin"
-          print(notices.collect("aarch64")[1])
-          END
+          PYTHONPATH=tools/dist python3 -c 'import notices; print(notices.collect("aarch64-apple-darwin")[1])' >"$name/THIRD-PARTY"
           tar czf "target/dist/$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v7
         with:

@@ -35,7 +35,7 @@ def main() -> None:
     try:
         program = (options.binary or binary.build(options.machine, options.profile, options.target_dir)).read_bytes()
         machine = binary.machine_of_static(program)
-        version, third_parties = notices.collect(machine)
+        version, third_parties = notices.collect(binary.target_of(machine))
         release = Release(version, machine, program, third_parties, timestamp(), options.compression)
         write(release, options.out)
     except (OSError, ValueError, subprocess.CalledProcessError) as error:

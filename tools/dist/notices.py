@@ -7,7 +7,6 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-from binary import target_of
 from release import ROOT
 
 LICENSE_FILE = re.compile(r"licen[sc]e|copying|copyright|notice|unlicense", re.IGNORECASE)
@@ -19,9 +18,9 @@ LLVM's libunwind: under Apache-2.0 with the LLVM exception.
 """
 
 
-def collect(machine: str) -> tuple[str, str]:
-    """Tollgate's version, and the text of the file THIRD-PARTY."""
-    command = ["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target_of(machine)}"]
+def collect(target: str) -> tuple[str, str]:
+    """Tollgate's version, and the text of the file THIRD-PARTY for a Rust target."""
+    command = ["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"]
     metadata = json.loads(subprocess.check_output(command, cwd=ROOT))
     server = next(package for package in metadata["packages"] if package["name"] == "tollgate-server")
 
@@ -29,7 +28,9 @@ def collect(machine: str) -> tuple[str, str]:
     for crate in dependencies(metadata, server["id"]):
         for text in license_texts(crate):
             crates_by_text[text].append(f"{crate['name']} {crate['version']} ({crate['license']})")
-    sections = [INTRODUCTION, (ROOT / "tools/dist/musl-license").read_text(encoding="utf-8")]
+    sections = [INTRODUCTION]
+    if target.endswith("-musl"):
+        sections.append((ROOT / "tools/dist/musl-license").read_text(encoding="utf-8"))
     sections += ["\n".join([*crates, "", text, ""]) for text, crates in crates_by_text.items()]
     return server["version"], f"\n{'=' * 80}\n\n".join(sections)
 
