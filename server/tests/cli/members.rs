@@ -53,8 +53,9 @@ fn an_added_node_becomes_a_voter_until_it_is_removed() {
     run_to_exit(renew).assert_succeeds_with("renewed");
 
     // The kernel reports whether the process may use transparent huge pages (THP).
-    #[cfg(target_os = "linux")]
-    assert_eq!(node.status("THP_enabled"), "0", "--huge-pages=false must disable THP");
+    if cfg!(target_os = "linux") {
+        assert_eq!(node.status("THP_enabled"), "0", "--huge-pages=false must disable THP");
+    }
 
     // A node confirms its own removal before it exits. Repeating the removal also succeeds.
     let mut remove = tollgate_command();
