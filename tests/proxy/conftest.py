@@ -19,7 +19,7 @@ from rig import Rig  # noqa: E402
 # Every call of these tests stays on this machine.
 os.environ["NO_PROXY"] = os.environ["no_proxy"] = "127.0.0.1"
 
-# Importing the SDKs creates so many objects that the default threshold spends a third of that time on garbage collection.
+# With the default threshold, garbage collection takes a third of the time for importing the SDKs.
 gc.set_threshold(50_000)
 
 

@@ -9,7 +9,7 @@ import tollgate_client as tollgate
 from tollgate_client.engine import grant
 from tollgate_client.engine.tries import Tries
 
-# Importing the SDKs creates so many objects that the default threshold spends a third of that time on garbage collection.
+# With the default threshold, garbage collection takes a third of the time for importing the SDKs.
 gc.set_threshold(50_000)
 
 

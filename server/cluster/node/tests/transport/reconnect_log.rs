@@ -1,4 +1,4 @@
-//! What an operator reads when a peer is lost.
+//! The log lines of a node that has lost a peer.
 
 use std::{
     fmt::Debug,

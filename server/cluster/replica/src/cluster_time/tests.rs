@@ -15,7 +15,7 @@ const DAY_MS: i64 = 86_400_000;
 /// The time of the last log entry in most tests.
 const LAST_STAMP: Stamp = stamp_at(cluster_ms(500), wall_ms(10_000));
 
-/// What this node's boot clock and wall clock show.
+/// The readings of this node's boot clock and wall clock.
 fn local_clocks(boot: Nanos, wall: WallTime) -> ClockReading {
     // Cluster time must not depend on the monotonic clock, which stands still while a machine sleeps.
     ClockReading { monotonic: Nanos::ZERO, boot, wall }
