@@ -3,6 +3,7 @@
 import json
 import re
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -150,11 +151,48 @@ def calls_need_more_than_is_left(rig: Rig) -> None:
     assert proxy.sources("/a", "/b") == ["vendor", "proxy"]
 
 
-def import_fills_an_hourly_limit(rig: Rig) -> None:
+def backfill_fills_an_hourly_limit(rig: Rig) -> None:
     calls = Deferring(rig, str(rig.directory / "calls.db"))
     calls.start(window("hourly", 1, "1h"))
     for _ in range(3):
-        calls.defer(tollgate_consumer="import/leads")
+        calls.defer(tollgate_consumer="nightly")
+
+
+def busy_rate(rig: Rig) -> None:
+    rig.cluster.define(rig.resource, window("rate", 2, "50s"))
+    for _ in range(2):
+        work(rig, "sync")
+
+
+def all_slots_work(rig: Rig) -> None:
+    rig.cluster.define(rig.resource, '[[resource.limit]]\nname = "slots"\nkind = "concurrency"\nslots = 1\n')
+    ask(rig, "permits", {"resource": rig.resource, "lease": "10m"})
+
+
+def respond(rig: Rig, consumer: str, endpoint: str, *statuses: int) -> None:
+    for status in statuses:
+        work(rig, consumer, {"feedback": {"status": status}}, endpoint=endpoint)
+
+
+def beside_a_busy_sync(consumer: str, *statuses: int) -> Callable[[Rig], None]:
+    def happen(rig: Rig) -> None:
+        rig.cluster.define(rig.resource, ROOMY)
+        for status in statuses:
+            respond(rig, consumer, "POST /invoices", status)
+            respond(rig, "sync", "GET /contacts/*", *[200] * 5)
+
+    return happen
+
+
+def lookups_with_rare_errors(rig: Rig) -> None:
+    rig.cluster.define(rig.resource, ROOMY)
+    respond(rig, "sync", "GET /people/*", *(500 if number % 12 == 0 else 404 if number % 2 else 200 for number in range(48)))
+
+
+def retries_repair_every_failure(rig: Rig) -> None:
+    rig.vendor.script = lambda call: call.answer(status=500 if rig.vendor.paths().count(call.path) == 1 else 200)
+    proxy = rig.start()
+    assert [proxy.call(f"/contacts/{number}").status for number in range(4)] == [200] * 4
 
 
 def paused_keys(rig: Rig) -> None:
@@ -190,7 +228,29 @@ class Situation:
 
 SITUATIONS = [
     Situation("light traffic", light_traffic, ROOM, "fail|denied"),
-    Situation("missing records", missing_records, ROOM, "fail|credential"),
+    Situation("missing records", missing_records, f"15 recent calls got a client error: 15 with 404.*{ROOM}", "fail|credential"),
+    Situation("rejected writes", vendor_responds(400), "^5 recent calls got a client error: 5 with 400.*`sync`", "fail"),
+    Situation("conflicts", beside_a_busy_sync("billing", 409, 410, 422, 409, 409), f"^{ROOM}.*3 with 409.*`billing`", "fail"),
+    Situation("lookups", lookups_with_rare_errors, "4 of 48 recent calls failed with 500.*24 with 404", "credential"),
+    Situation("repaired tries", retries_repair_every_failure, f"^{ROOM}", "fail"),
+    Situation("busy rate", busy_rate, "^Calls run at full speed, and `rate` is used up", "Nothing|fail"),
+    Situation("busy slots", all_slots_work, "^Calls run at full speed, and all 1 slot", "Nothing|fail"),
+    Situation("unlucky consumer", beside_a_busy_sync("billing", 500, 200, 500, 200, 200), r"`billing` .* \(2 of 5\)", "credential"),
+    Situation(
+        "one consumer has an old key",
+        beside_a_busy_sync("billing", *[401] * 5),
+        r"^5 of 30 recent calls failed with 401. Check the credential.*`billing` at `POST /invoices` \(5 of 5\)",
+        "`sync`|served a call",
+        ["consumer_fails"],
+        "Calls of `billing` .* 5 with 401.*credential",
+    ),
+    Situation(
+        "one endpoint is down",
+        beside_a_busy_sync("sync", *[500] * 5),
+        r"`sync` at `POST /invoices` \(5 of 5\)",
+        "contacts|credential",
+        ["consumer_fails"],
+    ),
     Situation("download", vendor_responds(302, location="https://files.example/7.pdf"), ROOM, "fail|credential"),
     Situation("paused backlog", paused_backlog, "1 deferred call waits", ROOM, ["backlog_paused"]),
     Situation("slow vendor", slow_vendor, r"took [\d.]+s at the vendor", "fail|because of"),
@@ -210,7 +270,7 @@ SITUATIONS = [
     Situation("dead key", dead_key, "`blue`", "status page|outage", ["calls_fail"], "rejects 1 key"),
     Situation("disabled dead key", disabled_dead_key, "`blue` is disabled", "tries it again"),
     Situation("large calls", calls_need_more_than_is_left, "^Calls through .* fail.*`credits`", ROOM, ["calls_fail"]),
-    Situation("slow import", import_fills_an_hourly_limit, "2 deferred calls wait", "fail"),
+    Situation("backfill", backfill_fills_an_hourly_limit, "^Calls run at full speed.*2 deferred calls wait", "fail|Nothing"),
     Situation("paused keys", paused_keys, "no key can be used", "resource is paused", ["stopped"], "keys"),
     Situation("maintenance", maintenance, "503", "credential|bypass", ["stopped"], "long wait"),
     Situation("tenant without credential", tenant_without_credential, "ada has no credential", "status page", ["tenants_fail"]),
@@ -263,3 +323,21 @@ def test_a_tenant_whose_credential_works_again_is_not_reported_as_failing(rig: R
     work(rig, "sync", {"feedback": {"status": 200}}, resource=f"{rig.resource}/ada")
     assert eventually(lambda: not has_alert())
     assert not ask(rig, f"resources/{rig.resource}/ada/why")["failing"]
+
+
+def test_a_full_limit_raises_an_alert_only_once_it_denies_a_direct_call(rig: Rig) -> None:
+    backfill_fills_an_hourly_limit(rig)
+
+    def alerts() -> list[str]:
+        return [alert["detail"] for alert in ask(rig, "alerts")["alerts"] if alert["resource"] == rig.resource]
+
+    patient = rig.threads.submit(work, rig, "report", max_wait="59m")
+    rig.callback(rig.cluster.define, rig.resource, ROOMY)
+    # No alert is possible until the last grant is a minute old.
+    time.sleep(65)
+    assert not alerts()
+    assert not patient.done()
+
+    with pytest.raises(urllib.error.HTTPError, match="429"):
+        work(rig, "live")
+    assert eventually(lambda: any("`hourly` is used up, and calls are denied" in detail for detail in alerts())), alerts()

@@ -104,8 +104,9 @@ pub struct AcquirePermitRequest {
     /// least 5.
     #[prost(string, tag = "19")]
     pub call_id: ::prost::alloc::string::String,
-    /// Set this if you will ask again after a denial. A request of low priority then does not skip its turn when its wait
-    /// ends. Nodes older than 0.7.0 refuse this field in JSON, and ignore it in protobuf.
+    /// Set this if you will ask again after a denial, as for a deferred call. A denial then raises no alert, and a request
+    /// of low priority does not skip its turn when its wait ends.
+    /// Nodes older than 0.7.0 refuse this field in JSON, and ignore it in protobuf.
     #[prost(bool, tag = "20")]
     pub asks_again: bool,
 }
@@ -3061,7 +3062,8 @@ pub struct GetResourceUsageResponse {
     #[prost(bool, tag = "8")]
     pub storage_full: bool,
     /// The calls that failed in the last 5 minutes because of the vendor, the network or the credential, by cause: an HTTP
-    /// status such as `401`, `timeout` (or a broken connection), `no_status` (as for a refused connection), or `other`.
+    /// status such as `401`, `timeout` (or a broken connection), `no_status` (as for a refused connection), or, before
+    /// 0.7.0, `other`. A call counts once, with the result of its last try.
     #[prost(btree_map = "string, uint64", tag = "9")]
     pub failed_calls: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -3091,6 +3093,37 @@ pub struct GetResourceUsageResponse {
     /// The limit that the vendor's standard headers, such as `RateLimit-Limit`, have last stated within about 5 minutes.
     #[prost(message, optional, tag = "17")]
     pub advertised_limit: ::core::option::Option<AdvertisedLimit>,
+    /// All calls of the last 5 minutes. For a template, those of its instances.
+    #[prost(message, optional, tag = "18")]
+    pub results: ::core::option::Option<CallResults>,
+    /// The consumers and endpoints among them that have errors: the first 32, starting with the most failed calls.
+    #[prost(message, repeated, tag = "19")]
+    pub results_with_errors: ::prost::alloc::vec::Vec<CallResults>,
+}
+/// How some calls of the last 5 minutes have ended. A call counts once, with the result of its last try.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallResults {
+    /// The consumer of the calls. May be empty.
+    #[prost(string, tag = "1")]
+    pub consumer: ::prost::alloc::string::String,
+    /// Their endpoint, or else their operation. Empty if they name neither, or if the resource has too many endpoints.
+    #[prost(string, tag = "2")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// The number of calls. A permit that is shared among several calls counts once.
+    #[prost(uint64, tag = "3")]
+    pub calls: u64,
+    /// The failed calls, as in `GetResourceUsageResponse.failed_calls`.
+    #[prost(btree_map = "string, uint64", tag = "4")]
+    pub failed_calls: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The calls whose error is their own fault, by an HTTP status such as `400` or `404`, or `no_status`.
+    #[prost(btree_map = "string, uint64", tag = "5")]
+    pub client_errors: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 /// A limit that a vendor states in its responses. Tollgate does not enforce it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5685,8 +5718,8 @@ pub struct ResourceOverview {
     /// True if `failed_calls` is not 0, a circuit is not closed, calls through a proxy fail, or all proxies are gone.
     #[prost(bool, tag = "4")]
     pub failing: bool,
-    /// Calls that failed in the last 5 minutes because of the vendor, the network or the credential. If the circuit breaker
-    /// or the proxies with a problem count more, their count.
+    /// Calls that failed in the last 5 minutes because of the vendor, the network or the credential. If the proxies with
+    /// a problem count more, their count.
     #[prost(uint64, tag = "5")]
     pub failed_calls: u64,
     /// The limit that the first sentence names, or else the one with the largest share in use. One that is nearly used up goes
@@ -5799,7 +5832,7 @@ pub struct Alert {
     /// The figures, and what to do.
     #[prost(string, tag = "6")]
     pub detail: ::prost::alloc::string::String,
-    /// The consumer that uses the resource most, if it is known.
+    /// The consumer whose calls fail, or that uses the quota most, if it is known.
     #[prost(string, tag = "7")]
     pub consumer: ::prost::alloc::string::String,
     /// True if the figure is a little below the threshold. An alert that has begun stays open, but none begins.

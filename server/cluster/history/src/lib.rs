@@ -11,13 +11,13 @@
 //! Requests wait only on the leader, so the leader writes the lengths of its queues to the log ([`QueueLength`]).
 //! Decision 25 in `docs/internals/decisions.md` gives the reasons.
 //!
-//! The [`audit`] log is replicated in the same way.
+//! The [`audit`] log and the [`Tally`] are replicated in the same way.
 
 pub mod audit;
 mod busiest;
 mod quota_users;
-mod recent;
 mod series;
+mod tally;
 mod view;
 
 use minicbor::{Decode, Encode};
@@ -29,8 +29,8 @@ use self::{
 };
 pub use self::{
     quota_users::QuotaUsers,
-    recent::RecentFailures,
     series::Period,
+    tally::Tally,
     view::{ConsumerView, HistoryView, ResourceView},
 };
 
@@ -99,6 +99,9 @@ impl History {
         series_name: impl Fn(&'a ResourceName) -> &'a ResourceName,
     ) {
         for change in changes {
+            if change.calls == 0 && change.cost == 0 && change.failure.is_none() {
+                continue;
+            }
             let name = series_name(&change.resource);
             // Add the resource to the table only for a call or a failure. For a correction of an earlier call, such as a refund,
             // a new entry would have nothing to correct and might evict another resource.

@@ -12,6 +12,7 @@ mod fullest;
 mod queues;
 mod templates;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Unit};
@@ -72,7 +73,8 @@ fn encode(encoder: &mut DescriptorEncoder, figures: Figures) -> fmt::Result {
 
 /// Collects the figures of all resources. Instances have no gauges of their own, and are merged into their templates.
 fn collect_resources(figures: &Figures) -> (ResourceGauges, Templates) {
-    let Figures { resources, failures, proxies, .. } = figures;
+    let Figures { resources, tally, proxies, now, .. } = figures;
+    let failing: BTreeSet<_> = tally.with_failed_calls(*now).collect();
     let upstreams = proxies.iter().flat_map(|report| &report.upstreams);
     let upstreams_with_failures: Vec<_> =
         upstreams.filter(|upstream| upstream.failing_tenant_count > 0).collect();
@@ -83,7 +85,7 @@ fn collect_resources(figures: &Figures) -> (ResourceGauges, Templates) {
         match (&resource.template, resources.definition(&resource.name)) {
             // An instance, which proxies call a tenant.
             (Some(_), Some(definition)) => {
-                let has_failed_calls = failures.contains_key(&resource.name)
+                let has_failed_calls = failing.contains(&resource.name)
                     || upstreams_with_failures
                         .iter()
                         .any(|upstream| upstream.failure_of_tenant(&resource.name).is_some());

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use raft::eraftpb::ConfState;
 use tollgate_history::{
-    History,
+    History, Tally,
     audit::{self, Action, Actor, Audit},
 };
 use tollgate_limiter::{CommandOutcome, CommandResult, Limiter, LogVersion, WallTime};
@@ -32,6 +32,7 @@ pub type WatchedProxies = BTreeMap<ProxyId, crate::entry::WatchedProxy>;
 pub struct Machine {
     limiter: Limiter,
     history: History,
+    tally: Tally,
     audit: Audit,
     proxies: Arc<WatchedProxies>,
     members: Arc<Members>,
@@ -87,6 +88,8 @@ pub struct Image<L> {
     audit: Audit,
     #[cbor(n(9), default, skip_if = "BTreeMap::is_empty")]
     proxies: WatchedProxies,
+    #[cbor(n(10), default, skip_if = "Tally::is_empty")]
+    tally: Tally,
 }
 
 /// The result of registering a member's data directory.
@@ -134,6 +137,7 @@ impl Machine {
             self.history
                 .record_calls(now, self.limiter.call_changes(), |name| self.limiter.series_name(name));
             self.history.record_queues(now, &entry.queues);
+            self.tally.record(now, self.limiter.call_changes(), |name| self.limiter.has_resource(name));
         }
         for registration in &entry.registrations {
             registered.push(self.register(registration));
@@ -214,6 +218,11 @@ impl Machine {
     /// The history of vendor calls, errors and queue lengths.
     pub fn history(&self) -> &History {
         &self.history
+    }
+
+    /// How the recent calls have ended.
+    pub fn tally(&self) -> &Tally {
+        &self.tally
     }
 
     /// The log version under which the last entry was applied.
@@ -304,6 +313,7 @@ impl Machine {
             limiter: ChunkedBuffer::from_writer(|sink| self.limiter.encode_into(sink), pause),
             wall_at_most: self.wall_at_most,
             history: self.history.clone(),
+            tally: self.tally.clone(),
             audit: self.audit.clone(),
             proxies: WatchedProxies::clone(&self.proxies),
         }
@@ -319,12 +329,23 @@ impl Machine {
         check_log_version(decode_log_version(bytes)?, LogVersion::LATEST)?;
         let image: Image<ByteVec> = minicbor::decode(bytes).map_err(|e| e.to_string())?;
         let Image {
-            index, term, configuration, members, limiter, wall_at_most, history, audit, proxies, ..
+            index,
+            term,
+            configuration,
+            members,
+            limiter,
+            wall_at_most,
+            history,
+            tally,
+            audit,
+            proxies,
+            ..
         } = image;
         let limiter = Limiter::decode(&limiter).map_err(|e| e.to_string())?;
         let mut machine = Machine {
             limiter,
             history,
+            tally,
             audit,
             proxies: Arc::new(proxies),
             configuration,

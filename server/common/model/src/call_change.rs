@@ -2,16 +2,24 @@
 
 use std::fmt;
 
-use super::{CallOutcome, ClusterTime, Label, LimitName, ResourceName, VendorAnswer};
+use minicbor::{Decode, Encode};
+
+use super::{CallId, CallOutcome, ClusterTime, Label, LimitName, PermitId, ResourceName, VendorAnswer};
 
 /// How a command changes the statistics of a vendor call: the call was permitted, its cost was corrected, it was never sent, or
-/// it failed.
+/// it ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallChange {
     /// The resource that is called.
     pub resource: ResourceName,
     /// The consumer that makes the call. May be empty.
     pub consumer: Label,
+    /// The call's endpoint, or else its operation. May be empty.
+    pub endpoint: Label,
+    /// The call's permit, if the command names it.
+    pub permit: Option<PermitId>,
+    /// Identifies the call across its retries. A grant has it only if it is for a retry.
+    pub call_id: Option<CallId>,
     /// When the call was permitted.
     pub granted_at: ClusterTime,
     /// The change in the number of calls: 1 for a permitted call, -1 for a call that was never sent, otherwise 0.
@@ -20,8 +28,60 @@ pub struct CallChange {
     pub cost: i64,
     /// The call's outcome, if this command is the first to report that the call failed.
     pub failure: Option<CallOutcome>,
-    /// Why the call failed. `None` if it did not fail, was throttled, or was rejected by the vendor as invalid.
-    pub cause: Option<FailureCause>,
+    /// How the call has ended, if this command says so.
+    pub result: Option<CallEnd>,
+}
+
+/// How a call has ended that the vendor has not throttled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallEnd {
+    /// `None` for a success.
+    pub error: Option<CallError>,
+    /// False for a release without the vendor's response, which leaves an earlier report for its permit in force.
+    pub has_response: bool,
+}
+
+impl CallEnd {
+    /// `None` if the call was throttled or not sent, or if its outcome is unknown.
+    pub fn of(outcome: CallOutcome, answer: Option<&VendorAnswer>) -> Option<CallEnd> {
+        let error = match (outcome, FailureCause::of(outcome, answer)) {
+            (_, Some(cause)) => Some(CallError::Failure(cause)),
+            (CallOutcome::ClientError, None) => {
+                Some(CallError::Client(answer.map_or(0, |answer| answer.status)))
+            }
+            (CallOutcome::Ok, None) => None,
+            _ => return None,
+        };
+        Some(CallEnd { error, has_response: answer.is_some() })
+    }
+}
+
+/// Why a call has not succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum CallError {
+    /// The vendor, the network or the credential is to blame.
+    #[n(0)]
+    Failure(#[n(0)] FailureCause),
+    /// The call itself is to blame, as with 400 or 404. The value is the HTTP status, or 0 if none was reported.
+    #[n(1)]
+    Client(#[n(0)] u16),
+}
+
+impl CallError {
+    /// Whether the call counts as failed.
+    pub fn is_failure(self) -> bool {
+        matches!(self, CallError::Failure(_))
+    }
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CallError::Failure(cause) => cause.fmt(f),
+            CallError::Client(0) => FailureCause::NoStatus.fmt(f),
+            CallError::Client(status) => status.fmt(f),
+        }
+    }
 }
 
 /// How a command changes a consumer's use of a quota: a limit of a whole resource for a day or longer.
@@ -38,15 +98,19 @@ pub struct QuotaChange {
 }
 
 /// Why a call has failed, if the vendor, the network or the credential is to blame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum FailureCause {
     /// The vendor has responded with this HTTP status.
-    Status(u16),
+    #[n(0)]
+    Status(#[n(0)] u16),
     /// The vendor has rejected the credential with this HTTP status, or 0 if no status was reported.
-    Credential(u16),
+    #[n(1)]
+    Credential(#[n(0)] u16),
     /// The call timed out.
+    #[n(2)]
     Timeout,
     /// The caller has reported a failure without a status, as it does if the connection is refused.
+    #[n(3)]
     NoStatus,
 }
 

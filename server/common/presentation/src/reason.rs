@@ -84,7 +84,8 @@ reasons! {
     TokenRequestRejected = "TOKEN_REQUEST_REJECTED",
     TokenEndpointDown = "TOKEN_ENDPOINT_DOWN",
 
-    // A report has this cause although no call fails.
+    // A report has these causes although no call fails.
+    CallsWait = "CALLS_WAIT",
     RefreshesHeld = "REFRESHES_HELD",
 }
 
@@ -132,6 +133,8 @@ impl Reason {
             | Reason::WrongState => return None,
             // An operator wants these refusals. The cluster itself reports a pause.
             Reason::BudgetReached | Reason::Paused | Reason::ShuttingDown => return None,
+            // A wait is normal until the call is refused or its caller gives up.
+            Reason::CallsWait => return None,
             Reason::Unauthenticated | Reason::NotPermitted | Reason::TokenRejected => (
                 Impact::CallsFail,
                 "The proxy rejects its callers' Tollgate tokens. Check that they are valid, and cover the \
@@ -149,7 +152,7 @@ impl Reason {
             ),
             Reason::Stalled => (
                 Impact::LongWaits,
-                "A limit, a budget or a pause makes calls wait for over a minute. Send fewer, or defer \
+                "The proxy refuses calls, because their turn is over a minute away. Send fewer, or defer \
                  them.",
             ),
             Reason::CallersGiveUp => (

@@ -4,11 +4,12 @@
 #![allow(clippy::unwrap_used, reason = "a failed setup should fail the test")]
 
 mod audit;
+mod tally;
 
 use std::convert::identity;
 
 use proptest::{collection::vec, prelude::*};
-use tollgate_history::{History, HistoryView, Period, QueueLength, RecentFailures, ResourceView};
+use tollgate_history::{History, HistoryView, Period, QueueLength, ResourceView};
 use tollgate_limiter::*;
 
 const PERIODS: [Period; 3] = [Period::Hour, Period::Day, Period::Week];
@@ -27,11 +28,14 @@ fn granted_call(resource: &str, consumer: &str, at: ClusterTime) -> CallChange {
     CallChange {
         resource: ResourceName::new(resource).unwrap(),
         consumer: Label::new(consumer).unwrap(),
+        endpoint: Label::default(),
+        permit: None,
+        call_id: None,
         granted_at: at,
         calls: 1,
         cost: CALL_COST as i64,
         failure: None,
-        cause: None,
+        result: None,
     }
 }
 
@@ -212,50 +216,16 @@ fn the_history_survives_encoding_and_decoding() {
 }
 
 #[test]
-fn recent_failure_counts_cover_the_last_five_minutes_even_after_a_snapshot_restore() {
-    let mut history = History::default();
-    let mut recent = RecentFailures::default();
-    let failed = |outcome| CallChange {
-        failure: Some(outcome),
-        cause: FailureCause::of(outcome, None),
-        ..granted_call("vendor", "", at_second(0))
-    };
-    let changes = [CallOutcome::ServerError, CallOutcome::Timeout, CallOutcome::Throttled].map(failed);
-    for time in [0, 100, 300] {
-        record_calls(&mut history, at_second(time), &changes);
-        recent.record(at_second(time), &changes);
-    }
-
-    // The counts are the same with only `recent`, with only the history (as after a start from a snapshot), and with both.
-    for (recent, history) in
-        [(&recent, &History::default()), (&RecentFailures::default(), &history), (&recent, &history)]
-    {
-        let counts = [300, 400, 600].map(|time| {
-            recent
-                .for_all_resources(history, at_second(time))
-                .into_values()
-                .next()
-                .map(|failures| failures.values().sum::<u64>())
-        });
-        // Each round has two failures, because throttled calls do not count. Two rounds are recent at 300 s, and one at 400 s.
-        assert_eq!(counts, [Some(4), Some(2), None]);
-    }
-}
-
-#[test]
 fn a_templates_history_is_visible_only_with_access_to_all_its_instances() {
     let mut history = History::default();
-    let mut recent = RecentFailures::default();
     let now = at_second(1_000);
     let template = ResourceName::or_template("hubspot/*").unwrap();
     let failed = |number| CallChange {
         failure: Some(CallOutcome::Timeout),
-        cause: Some(FailureCause::Timeout),
         ..granted_call(&format!("hubspot/{number}"), "", now)
     };
     let changes: Vec<_> = (0..500).map(failed).collect();
     history.record_calls(now, &changes, |_| &template);
-    recent.record(now, &changes);
     let calls = |pattern| {
         let within = [ResourcePattern::new(pattern).unwrap()];
         let view = history.view(None, &within, Period::Hour, Stamp { cluster: now, wall: WallTime(0) });
@@ -266,8 +236,4 @@ fn a_templates_history_is_visible_only_with_access_to_all_its_instances() {
     // As a pattern, `*` matches one segment, but the names of instances may have more.
     assert!(calls("hubspot/*").is_empty());
     assert!(calls("hubspot/7").is_empty());
-
-    // Recent failures are kept per instance.
-    let failures = recent.for_all_resources(&history, now);
-    assert!(failures.len() == 500 && !failures.contains_key(&template));
 }

@@ -1,6 +1,6 @@
 //! Converts the `GetResourceUsage` request and response.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use prost::Message;
 use tollgate_definitions::{
@@ -8,11 +8,12 @@ use tollgate_definitions::{
     text::visible,
 };
 use tollgate_limiter::{
-    BudgetFigures, CounterFigures, HeldSlot, Label, LimitFigures, NANOS_PER_SECOND, ResourceName,
-    ResourceUsage,
+    BudgetFigures, CallCounts, CallGroup, CounterFigures, HeldSlot, Label, LimitFigures, NANOS_PER_SECOND,
+    RecentCalls, ResourceName, ResourceUsage,
 };
 use tollgate_presentation::{
     overview::{GONE, STRANDED, TENANTS_FAIL},
+    reason::Reason,
     text::{duration::human, thousands},
 };
 use tollgate_proto::v1;
@@ -40,6 +41,7 @@ const CONSUMERS_BYTES_MAX: usize = 768 << 10;
 const USES_BYTES_MAX: usize = 16 << 10;
 
 const PROXY_PROBLEMS_MAX: usize = 100;
+const GROUPS_MAX: usize = 32;
 
 /// Parses and validates a `GetResourceUsage` request.
 pub fn query(request: &v1::GetResourceUsageRequest) -> Result<Query, Invalid> {
@@ -60,12 +62,14 @@ pub fn query(request: &v1::GetResourceUsageRequest) -> Result<Query, Invalid> {
 /// Builds the `GetResourceUsage` response. `usage` comes from the limiter. `troubles` holds what the leader knows in addition:
 /// recent failures, wait times, and the status reports of the resource's proxies.
 pub fn figures(usage: ResourceUsage, troubles: Troubles) -> v1::GetResourceUsageResponse {
-    let Troubles { failures, proxies, rejected_calls, delays, served_since_failure } = troubles;
+    let Troubles { failures, proxies, rejected_calls, delays, served_since_failure, calls } = troubles;
     v1::GetResourceUsageResponse {
         deferred_calls: count_deferred_calls(&proxies),
         failed_calls: failures.into_iter().collect(),
         rejected_calls,
         served_since_failure,
+        results: Some(results(&calls.total)),
+        results_with_errors: results_with_errors(&calls),
         times: Some(times(&delays)),
         advertised_limit: advertised_limit(&delays),
         blocked: delays.blocked.into_iter().map(blocked).collect(),
@@ -80,6 +84,28 @@ pub fn figures(usage: ResourceUsage, troubles: Troubles) -> v1::GetResourceUsage
         waiting: usage.waiting,
         storage_full: usage.storage_full,
     }
+}
+
+fn results(counts: &CallCounts) -> v1::CallResults {
+    v1::CallResults {
+        calls: counts.five_minutes.calls.max(counts.errors.values().sum()),
+        failed_calls: counts.failures(),
+        client_errors: counts.client_errors(),
+        ..Default::default()
+    }
+}
+
+fn results_with_errors(calls: &RecentCalls) -> Vec<v1::CallResults> {
+    let mut groups: Vec<_> = calls.groups.iter().filter(|(_, counts)| !counts.errors.is_empty()).collect();
+    groups.sort_by_key(|(_, counts)| {
+        Reverse((counts.five_minutes.failed, counts.errors.values().sum::<u64>()))
+    });
+    let convert = |(group, counts): (&CallGroup, _)| v1::CallResults {
+        consumer: group.consumer.to_string(),
+        endpoint: group.endpoint.to_string(),
+        ..results(counts)
+    };
+    groups.into_iter().take(GROUPS_MAX).map(convert).collect()
 }
 
 /// Counts the calls that proxies have stored to send later. Proxies that share a store all report its calls, so each store counts
@@ -125,7 +151,7 @@ fn upstream_problems(report: &ProxyReport, upstream: &ProxyUpstream) -> Vec<v1::
     // `problem` and `cause` are both problem codes. An upstream that serves many tenants through a template counts as healthy
     // even if many calls fail. It then leaves `problem` empty, and sets only `cause`.
     let code = if upstream.problem.is_empty() { &upstream.cause } else { &upstream.problem };
-    if !code.is_empty() {
+    if !code.is_empty() && upstream.cause != Reason::CallsWait.code() {
         problems.push(v1::ProxyProblem {
             address: report.address.clone(),
             problem: code.clone(),

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{ResourceName, Token};
+use tollgate_limiter::{RecentCalls, ResourceName, Token};
 use tollgate_presentation::alerts::{self, ResourceHealth, Traffic};
 use tollgate_proto::v1::{Alert, ProxyOverview};
 
@@ -84,7 +84,6 @@ fn by_resource(proxies: &[ProxyOverview]) -> BTreeMap<&str, Vec<&ProxyOverview>>
 fn combined_health(snapshot: &OverviewSnapshot, entries: &[&ResourceEntry]) -> ResourceHealth<'static> {
     let resource_entry = entries.iter().find(|entry| entry.template.is_none());
     let mut sum = resource_entry.map(|entry| resource_health(snapshot, entry)).unwrap_or_default();
-    sum.is_served_since_failure = is_free_of_ongoing_failures(&sum);
     for entry in entries.iter().filter(|entry| entry.template.is_some()) {
         add_instance(&mut sum, resource_health(snapshot, entry));
     }
@@ -102,13 +101,7 @@ fn add_instance(template: &mut ResourceHealth<'_>, instance: ResourceHealth<'_>)
     if instance.is_circuit_open {
         template.tenants.with_open_circuit += 1;
     }
-
-    // The template has recovered only when all its instances have.
-    template.is_served_since_failure &= is_free_of_ongoing_failures(&instance);
-    template.rejected_calls += instance.rejected_calls;
-    for (cause, calls) in instance.failures {
-        *template.failures.entry(cause).or_default() += calls;
-    }
+    template.calls.add(&instance.calls);
 }
 
 /// A long wait that the vendor demands also counts as a stop, unless a quota alert already explains the wait.
@@ -116,28 +109,28 @@ fn counts_as_stopped(instance: &ResourceHealth<'_>) -> bool {
     instance.is_stopped || (instance.has_long_vendor_wait && !instance.is_out_of_quota)
 }
 
-fn is_free_of_ongoing_failures(health: &ResourceHealth<'_>) -> bool {
-    health.is_served_since_failure || health.failures.is_empty()
-}
-
 /// Collects the facts about one resource or instance from which alerts are derived.
 fn resource_health(snapshot: &OverviewSnapshot, entry: &ResourceEntry) -> ResourceHealth<'static> {
     let is_out_of_quota = entry.quotas.iter().any(|quota| quota.used >= quota.amount);
+    let is_at_full_speed = entry.full_limit.is_some() && !snapshot.denies_direct_calls(&entry.name);
+    // A used-up quota has its own alert.
+    let needs_no_alert = is_at_full_speed || is_out_of_quota;
     ResourceHealth {
-        // A used-up quota has its own alert, so it counts as a stop only if the resource is also paused.
-        is_stopped: entry.summary.stopped && (entry.is_paused || !is_out_of_quota),
+        // A token may see only some instances, so the caller adds those to their template.
+        calls: if entry.name.is_template() {
+            RecentCalls::default()
+        } else {
+            snapshot.recent_calls(&entry.name)
+        },
+        is_stopped: entry.summary.stopped && (entry.is_paused || !needs_no_alert),
         is_out_of_quota,
         full_limit: entry.full_limit.clone(),
         has_long_vendor_wait: entry.has_long_vendor_wait,
         is_paused: entry.is_paused,
         is_circuit_open: entry.is_circuit_open,
-        failures: snapshot.failures(&entry.name),
-        is_served_since_failure: snapshot.is_served_since_failure(&entry.name),
-        only_imports_wait: snapshot.only_imports_wait(&entry.name),
         has_room: entry.has_room,
         rejected_keys: entry.rejected_keys,
         waits_only_for_budgets: snapshot.waits_only_for_budgets(&entry.name),
-        rejected_calls: snapshot.rejected_calls(&entry.name),
         ..ResourceHealth::default()
     }
 }

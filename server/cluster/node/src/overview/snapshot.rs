@@ -13,8 +13,8 @@ use std::{
 };
 
 use tollgate_definitions::message::duration;
-use tollgate_history::QuotaUsers;
-use tollgate_limiter::{ClusterTime, ResourceFigures, ResourceName, ResourcesCopy};
+use tollgate_history::{QuotaUsers, Tally};
+use tollgate_limiter::{ClusterTime, RecentCalls, ResourceFigures, ResourceName, ResourcesCopy};
 use tollgate_presentation::{
     alerts::{FullLimit, Quota},
     health::STORAGE_FULL,
@@ -24,7 +24,7 @@ use tollgate_proto::v1::{
     ConsumerFigures, GetResourceUsageResponse, GrantState, InstancesOverview, ResourceOverview,
 };
 use tollgate_replica::{
-    call::{Activity, Blocker, Delays, FailedCalls, ProxyReport, QueueSummary, Troubles},
+    call::{Activity, Blocker, Delays, ProxyReport, QueueSummary, Troubles},
     replica::Figures,
 };
 
@@ -34,7 +34,8 @@ use super::{
     },
     quotas::quotas,
     troubles::{
-        only_template_upstreams, reports_problem_for_instance, resources_with_backlog, troubles_by_resource,
+        only_template_upstreams, reports_by_resource, reports_problem_for_instance, resources_in_trouble,
+        resources_with_backlog,
     },
 };
 use crate::convert::usage::{self, SCOPE_VALUES};
@@ -90,8 +91,10 @@ pub struct ResourceEntry {
 struct RowSource {
     resources: ResourcesCopy,
     queues: BTreeMap<ResourceName, QueueSummary>,
-    /// The failed vendor calls and proxy problems of each resource. A resource with neither has no entry.
-    troubles: BTreeMap<ResourceName, Troubles>,
+    tally: Tally,
+    /// The resources that have failed calls, or for which a proxy reports a problem or a backlog.
+    in_trouble: BTreeSet<ResourceName>,
+    proxies: BTreeMap<ResourceName, Vec<ProxyReport>>,
     /// The proxies' reports, keeping only the upstreams whose resource is a template.
     template_proxies: Vec<ProxyReport>,
     /// The resources whose deferred calls wait.
@@ -99,10 +102,6 @@ struct RowSource {
     storage_full: bool,
     /// For each resource, what delays its requests.
     delays: BTreeMap<ResourceName, Delays>,
-    /// For each resource, the number of recent vendor calls that failed because of the credential.
-    rejected_calls: BTreeMap<ResourceName, u64>,
-    /// The resources for which the vendor has served a call since the last failure.
-    served_since_failure: BTreeSet<ResourceName>,
     quota_users: QuotaUsers,
     now: ClusterTime,
 }
@@ -120,12 +119,15 @@ impl OverviewSnapshot {
             backlogs: resources_with_backlog(&proxies),
             resources: figures.resources,
             queues: queues.into_iter().map(|queue| (queue.resource.clone(), queue)).collect(),
-            troubles: troubles_by_resource(figures.failures, &proxies),
+            in_trouble: resources_in_trouble(&proxies)
+                .chain(figures.tally.with_failed_calls(figures.now))
+                .cloned()
+                .collect(),
+            tally: figures.tally,
+            proxies: reports_by_resource(&proxies),
             template_proxies: proxies.iter().filter_map(only_template_upstreams).collect(),
             storage_full,
             delays,
-            rejected_calls: figures.rejected_calls,
-            served_since_failure: figures.served_since_failure,
             quota_users: figures.quota_users,
             now: figures.now,
         };
@@ -156,19 +158,9 @@ impl OverviewSnapshot {
         self.source.storage_full
     }
 
-    /// The calls of a resource that have failed in the last 5 minutes.
-    pub fn failures(&self, name: &ResourceName) -> FailedCalls {
-        self.source.troubles.get(name).map(|troubles| troubles.failures.clone()).unwrap_or_default()
-    }
-
-    /// The number of a resource's recent calls that have failed because of the credential.
-    pub fn rejected_calls(&self, name: &ResourceName) -> u64 {
-        self.source.rejected_calls.get(name).copied().unwrap_or(0)
-    }
-
-    /// Whether the vendor has served a call after the resource's last failure.
-    pub fn is_served_since_failure(&self, name: &ResourceName) -> bool {
-        self.source.served_since_failure.contains(name)
+    /// The recent calls of a resource. For a template, those of all its instances.
+    pub fn recent_calls(&self, name: &ResourceName) -> RecentCalls {
+        self.source.tally.recent_calls(name, self.source.now)
     }
 
     /// Whether requests for a resource are blocked, and all of them by budgets.
@@ -177,11 +169,9 @@ impl OverviewSnapshot {
         !blocked.is_empty() && blocked.iter().all(|blocked| matches!(blocked.by, Blocker::Budget(..)))
     }
 
-    /// Whether a resource has deferred calls waiting, and every blocked permit request belongs to a bulk import.
-    pub fn only_imports_wait(&self, name: &ResourceName) -> bool {
-        let mut blocked = self.source.delays.get(name).into_iter().flat_map(|delays| &delays.blocked);
-        self.source.backlogs.contains(name)
-            && blocked.all(|blocked| blocked.consumer.as_str().starts_with("import/"))
+    /// Whether callers have gone without a permit since the resource's last grant, because a limit is full.
+    pub fn denies_direct_calls(&self, name: &ResourceName) -> bool {
+        self.source.delays.get(name).is_some_and(Delays::denies_direct_calls)
     }
 
     /// The `max_instances` of a template. `None` if there is no template of this name.
@@ -194,12 +184,10 @@ impl RowSource {
     /// Builds entries for instances that the limiter has removed as idle, but whose last vendor calls failed. Without these
     /// entries, a failing tenant would vanish from the overview.
     fn failing_idle_instances(&self) -> impl Iterator<Item = ResourceEntry> {
-        self.troubles
-            .iter()
-            .filter(|(name, troubles)| {
-                !troubles.failures.is_empty() && !self.served_since_failure.contains(*name)
-            })
-            .filter_map(|(name, _)| self.resources.figures_of_removed_instance(name))
+        self.tally
+            .with_failed_calls(self.now)
+            .filter(|name| !self.tally.recent_calls(name, self.now).total.is_served_since_failure())
+            .filter_map(|name| self.resources.figures_of_removed_instance(name))
             .map(|figures| self.entry(figures))
     }
 
@@ -281,29 +269,27 @@ impl RowSource {
     /// Whether a resource has failed vendor calls, or a proxy reports a problem or backlog for it, or a problem for its template.
     fn has_troubles(&self, name: &ResourceName) -> bool {
         let mut upstreams = self.template_proxies.iter().flat_map(|report| &report.upstreams);
-        self.troubles.contains_key(name)
+        self.in_trouble.contains(name)
             || upstreams.any(|upstream| reports_problem_for_instance(upstream, name))
     }
 
     /// The failed calls of a resource, and the reports of the proxies that serve it by name or through a template.
     fn collect_troubles(&self, name: &ResourceName) -> Troubles {
-        let mut troubles = self.troubles.get(name).cloned().unwrap_or_default();
+        let mut proxies = self.proxies.get(name).cloned().unwrap_or_default();
         for report in self.template_proxies.iter().filter_map(|report| report.about(name)) {
-            if troubles.proxies.iter().all(|known| known.address != report.address) {
-                troubles.proxies.push(report);
+            if proxies.iter().all(|known| known.address != report.address) {
+                proxies.push(report);
             }
         }
-        troubles.rejected_calls = self.rejected_calls.get(name).copied().unwrap_or(0);
-        troubles.served_since_failure = self.served_since_failure.contains(name);
-        if let Some(delays) = self.delays.get(name) {
-            troubles.delays.merge(delays);
-        } else if name.is_template() {
+        let mut delays = self.delays.get(name).cloned().unwrap_or_default();
+        if name.is_template() {
             // A template shows the wait times and call durations of all its instances together.
-            for (_, delays) in self.delays.iter().filter(|(instance, _)| name.is_template_for(instance)) {
-                troubles.delays.merge_times(delays);
+            for (_, of_instance) in self.delays.iter().filter(|(instance, _)| name.is_template_for(instance))
+            {
+                delays.merge_times(of_instance);
             }
         }
-        troubles
+        Troubles::new(name, self.tally.recent_calls(name, self.now), proxies, delays)
     }
 
     fn build_row(&self, name: &ResourceName) -> Box<ResourceOverview> {

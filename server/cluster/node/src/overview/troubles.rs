@@ -1,4 +1,4 @@
-//! Finds the resources that are in trouble: their vendor calls fail, or a proxy reports a problem or a backlog for them.
+//! Finds the resources for which a proxy reports a problem or a backlog.
 //!
 //! A proxy's report has one upstream for each resource that the proxy serves. An upstream for the template `hubspot/*` also covers
 //! the template's instances, such as `hubspot/acme`.
@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tollgate_limiter::ResourceName;
-use tollgate_replica::call::{FailedCalls, ProxyReport, ProxyUpstream, Troubles};
+use tollgate_replica::call::{ProxyReport, ProxyUpstream};
 
 /// Whether `upstream` serves the template of `instance`, and has a problem of its own or with that instance's tenant.
 pub fn reports_problem_for_instance(upstream: &ProxyUpstream, instance: &ResourceName) -> bool {
@@ -33,33 +33,28 @@ pub fn only_template_upstreams(report: &ProxyReport) -> Option<ProxyReport> {
     Some(ProxyReport { address: report.address.clone(), upstreams, ..*report })
 }
 
-/// Collects the resources that have failed calls, or for which a proxy reports a problem or a backlog.
-pub fn troubles_by_resource(
-    failures: BTreeMap<ResourceName, FailedCalls>,
-    proxies: &[ProxyReport],
-) -> BTreeMap<ResourceName, Troubles> {
-    let mut troubles = BTreeMap::new();
-    for (name, failures) in failures {
-        troubles.insert(name, Troubles { failures, ..Troubles::default() });
-    }
-    for upstream in proxies.iter().flat_map(|report| &report.upstreams) {
-        let has_problem = !upstream.problem.is_empty() || !upstream.cause.is_empty();
-        if has_backlog(upstream) || has_problem || upstream.failing_tenant_count > 0 {
-            troubles.entry(upstream.resource.clone()).or_default();
-        }
-    }
-
-    // A resource in trouble gets the reports of all its proxies, including the healthy ones.
+/// The reports of the proxies of each resource, reduced to that resource's upstream.
+pub fn reports_by_resource(proxies: &[ProxyReport]) -> BTreeMap<ResourceName, Vec<ProxyReport>> {
+    let mut by_resource = BTreeMap::<_, Vec<_>>::new();
     for report in proxies {
         for upstream in &report.upstreams {
-            if let Some(troubles) = troubles.get_mut(&upstream.resource) {
-                troubles.proxies.push(ProxyReport {
-                    address: report.address.clone(),
-                    upstreams: vec![upstream.clone()],
-                    ..*report
-                });
-            }
+            let reduced =
+                ProxyReport { address: report.address.clone(), upstreams: vec![upstream.clone()], ..*report };
+            by_resource.entry(upstream.resource.clone()).or_default().push(reduced);
         }
     }
-    troubles
+    by_resource
+}
+
+/// The resources for which a proxy reports a problem or a backlog.
+pub fn resources_in_trouble(proxies: &[ProxyReport]) -> impl Iterator<Item = &ResourceName> {
+    let is_in_trouble = |upstream: &&ProxyUpstream| {
+        let has_problem = !upstream.problem.is_empty() || !upstream.cause.is_empty();
+        has_backlog(upstream) || has_problem || upstream.failing_tenant_count > 0
+    };
+    proxies
+        .iter()
+        .flat_map(|report| &report.upstreams)
+        .filter(is_in_trouble)
+        .map(|upstream| &upstream.resource)
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{Nanos, ResourceName, TokenId};
+use tollgate_limiter::{CallCounts, Nanos, RecentCalls, ResourceName, TokenId};
 
 /// The part of a cluster overview that only the leader knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -61,6 +61,29 @@ pub struct Troubles {
     /// Whether the vendor has served a call after the last of the `failures`.
     #[cbor(n(4), default)]
     pub served_since_failure: bool,
+    /// The recent calls. A leader older than 0.7.0 sends only the three fields that sum them up.
+    #[cbor(n(5), default)]
+    pub calls: RecentCalls,
+}
+
+impl Troubles {
+    /// The troubles of the resource `name`. A template has no failures of its own: its `calls` are those of its instances.
+    pub fn new(
+        name: &ResourceName,
+        calls: RecentCalls,
+        proxies: Vec<ProxyReport>,
+        delays: super::Delays,
+    ) -> Troubles {
+        let own = if name.is_template() { &CallCounts::default() } else { &calls.total };
+        Troubles {
+            failures: own.failures(),
+            rejected_calls: own.rejected(),
+            served_since_failure: own.five_minutes.failed > 0 && own.is_served_since_failure(),
+            proxies,
+            delays,
+            calls,
+        }
+    }
 }
 
 /// The number of failed calls by cause: an HTTP status, or a word such as `timeout`.

@@ -24,6 +24,12 @@ pub struct Delays {
     /// The limit that the vendor's headers have last stated.
     #[n(4)]
     pub advertised_limit: Option<AdvertisedLimit>,
+    /// The requests that a limit has denied at once since the last grant, except those that will ask again.
+    #[cbor(n(5), default)]
+    pub turned_away: u64,
+    /// Whether a limit has denied such a request at the end of its wait.
+    #[cbor(n(6), default)]
+    pub has_timed_out: bool,
 }
 
 /// The sum and the maximum of some durations.
@@ -76,6 +82,11 @@ pub enum Blocker {
 }
 
 impl Delays {
+    /// Whether callers have gone without a permit since the last grant, because a limit is full.
+    pub fn denies_direct_calls(&self) -> bool {
+        self.turned_away > 0 || self.has_timed_out
+    }
+
     /// Adds the wait times and call durations of `other`, but not its blocked requests. Used to sum up the resources that were
     /// created from one template.
     pub fn merge_times(&mut self, other: &Delays) {
@@ -88,6 +99,8 @@ impl Delays {
     pub fn merge(&mut self, other: &Delays) {
         self.advertised_limit = self.advertised_limit.or(other.advertised_limit);
         self.merge_times(other);
+        self.turned_away += other.turned_away;
+        self.has_timed_out |= other.has_timed_out;
         for blocked in &other.blocked {
             self.add(blocked.clone());
         }

@@ -59,12 +59,7 @@ impl<C> Replica<C> {
                 delays.merge_times(recent);
             }
         }
-        Troubles {
-            delays,
-            served_since_failure: self.failures.served_since_failure().contains(name),
-            rejected_calls: self.failures.rejected(name, queue_time.stamp.cluster),
-            failures: self.failures.for_resource(name, self.machine.history(), queue_time.stamp.cluster),
-            proxies: reports.iter().filter_map(|report| report.about(name)).collect(),
-        }
+        let calls = self.machine.tally().recent_calls(name, queue_time.stamp.cluster);
+        Troubles::new(name, calls, reports.iter().filter_map(|report| report.about(name)).collect(), delays)
     }
 }

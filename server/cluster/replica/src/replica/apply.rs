@@ -150,7 +150,6 @@ impl<C> Replica<C> {
         }
         self.quota_users.record(self.machine.limiter().now().cluster, self.machine.limiter().quota_changes());
         self.releases.record(entry, results, released_permit_holders);
-        self.record_failures(entry, results);
     }
 
     /// Drops the statistics and metrics of removed resources.

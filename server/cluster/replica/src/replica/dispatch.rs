@@ -104,6 +104,11 @@ impl<C> Replica<C> {
                 if let Some(wait) = wait {
                     open.begin_wait(wait, now.monotonic);
                     leadership.waiters.open.track_outside_queue(open.number, team);
+                    if let Command::Acquire(acquire) = &command
+                        && !wait.asks_again
+                    {
+                        self.delays.record_readiness_to_wait(&acquire.resource);
+                    }
                 }
                 let worker = session.map(|session| Worker { team, session });
                 self.queue_client_command(command, worker, open, now);

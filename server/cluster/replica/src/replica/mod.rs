@@ -112,7 +112,7 @@ use raft::{
     RawNode, StateRole,
     eraftpb::{Entry as RaftEntry, HardState},
 };
-use tollgate_history::{QuotaUsers, RecentFailures};
+use tollgate_history::QuotaUsers;
 use tollgate_limiter::{CommandResult, LogVersion, Nanos, Stamp, seeded_bug};
 use tollgate_queue::QueueTime;
 use tollgate_runtime::clock::ClockReading;
@@ -194,8 +194,6 @@ pub struct Replica<C> {
     config: ReplicaConfig,
     node: RawNode<Log>,
     machine: Machine,
-    /// Failed vendor calls, by resource.
-    failures: RecentFailures,
     /// The use of the busiest quotas, by consumer.
     quota_users: QuotaUsers,
     /// How long recent calls have waited, and how long the vendor has taken.
@@ -255,7 +253,6 @@ impl<C> Replica<C> {
             config,
             node,
             machine,
-            failures: RecentFailures::default(),
             quota_users: QuotaUsers::default(),
             delays: recent_delays::RecentDelays::default(),
             digests,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tollgate_limiter::{AdvertisedLimit, CallOutcome, CommandOutcome, CommandResult, Nanos, ResourceName};
 
 use super::{CallSubject, EndedVendorCall};
-use crate::call::{Blocked, Blocker, Delays};
+use crate::call::{Blocked, Blocker, Delays, OpenCall};
 
 /// The figures cover the current period and the one before it, so at most five minutes.
 const PERIOD: Nanos = Nanos::from_secs(150);
@@ -31,12 +31,16 @@ impl RecentDelays {
 
     /// Records how long a granted request waited, or why a request was denied. A retry that gets the permit of its earlier
     /// attempt is not counted.
-    pub fn record_result(&mut self, about: &CallSubject, result: &CommandResult, waited: Nanos) {
+    pub fn record_result<C>(&mut self, about: &CallSubject, result: &CommandResult, call: &OpenCall<C>) {
         let CallSubject::Acquire(acquire) = about else { return };
         match result {
             Ok(CommandOutcome::Granted(grant)) if !grant.replayed => {
                 let Some(resource) = about.resource(grant.alternative) else { return };
-                self.update(resource, |delays| delays.waits.add(waited));
+                self.update(resource, |delays| delays.waits.add(call.waited));
+                for delays in self.both_periods(resource) {
+                    delays.turned_away = 0;
+                    delays.has_timed_out = false;
+                }
             }
             Ok(CommandOutcome::Denied(denial)) => {
                 let Some(resource) = about.resource(denial.alternative) else { return };
@@ -46,9 +50,22 @@ impl RecentDelays {
                     waiting: 0,
                     denied: 1,
                 };
-                self.update(resource, |delays| delays.add(blocked));
+                let is_final = matches!(blocked.by, Blocker::Limit(_)) && !call.asks_again();
+                self.update(resource, |delays| {
+                    delays.add(blocked);
+                    delays.turned_away += u64::from(is_final && !call.may_wait());
+                    delays.has_timed_out |= is_final && call.may_wait();
+                });
             }
             _ => {}
+        }
+    }
+
+    /// Takes back one denial for a request that is ready to wait, because the proxy asks without waiting before it joins the
+    /// queue.
+    pub fn record_readiness_to_wait(&mut self, resource: &ResourceName) {
+        if let Some(delays) = self.both_periods(resource).find(|delays| delays.turned_away > 0) {
+            delays.turned_away -= 1;
         }
     }
 
@@ -77,6 +94,10 @@ impl RecentDelays {
     /// The records of both periods, so a resource can appear twice.
     pub fn iter(&self) -> impl Iterator<Item = (&ResourceName, &Delays)> {
         self.current.iter().chain(&self.previous)
+    }
+
+    fn both_periods(&mut self, resource: &ResourceName) -> impl Iterator<Item = &mut Delays> {
+        self.current.get_mut(resource).into_iter().chain(self.previous.get_mut(resource))
     }
 
     /// Updates the current figures of a resource. Ignores a new resource once the period has `RESOURCES_MAX` of them.

@@ -90,7 +90,7 @@ impl<C> Replica<C> {
                     leadership.waiters.queue.waiting_ahead(acquire, denial, self.machine.limiter());
             }
         }
-        self.delays.record_result(&about, &result, call.waited);
+        self.delays.record_result(&about, &result, &call);
         let result = Ok(Reply::Command { result, waited: call.waited });
         self.effects.push(Effect::Reply { caller: call.caller, result, about });
     }

@@ -1,4 +1,4 @@
-//! Extracts the outcomes of vendor calls from applied log entries, for the metrics and the recent failures.
+//! Extracts the outcomes of vendor calls from applied log entries, for the metrics.
 //!
 //! A client states an outcome when it releases a permit, or in a separate report. A release does not name its resource, so that
 //! is looked up in `self.releases`, the cache of recently released permits.
@@ -36,30 +36,6 @@ impl<C> Replica<C> {
         if !ended.is_empty() {
             self.observe(Observation::VendorCallsEnded(ended));
         }
-    }
-
-    /// Counts the entry's failed calls, and notes the successes that follow earlier failures.
-    /// The entry's releases must already be recorded in `self.releases`.
-    pub(super) fn record_failures(&mut self, entry: &Entry, results: &[CommandResult]) {
-        let now = self.machine.limiter().now().cluster;
-        for (command, result) in entry.commands.iter().zip(results) {
-            match (command, result) {
-                (Command::Report(report), Ok(CommandOutcome::Reported(..))) => {
-                    let cause = FailureCause::of(report.outcome, Some(&report.answer));
-                    self.failures.record_report(&report.resource, report.permit, report.outcome, cause);
-                }
-                (Command::Release(release), Ok(CommandOutcome::Released(..)))
-                    if !self.failures.is_empty() =>
-                {
-                    if let Some(holder) = self.releases.holder(release.permit) {
-                        self.failures.record_release(&holder.resource, release, now);
-                    }
-                }
-                _ => {}
-            }
-        }
-        // The limiter lists the changes that this entry made to the statistics of vendor calls.
-        self.failures.record(now, self.machine.limiter().call_changes());
     }
 
     /// Returns the vendor call whose outcome a successful release or feedback report describes, or `None` for other commands.

@@ -1,97 +1,136 @@
-//! Builds the alert `Calls to crm fail.`, with the causes of the failures and advice.
+//! Builds the alerts about failed calls from the cluster's tally: `calls_fail` for a resource, and `consumer_fails` for a
+//! consumer that fails while the other calls succeed.
 //!
-//! The alert is harder to open than to keep open, so that it does not flap. For example, it opens when over 25 % of the calls
-//! fail. Between 10 % and 25 % it is *fading*: it stays open if it is already open.
+//! An alert is harder to open than to keep open, so that it does not flap. For example, `calls_fail` opens when over 25 % of the
+//! calls fail, and stays open down to 10 %.
 
+use std::collections::BTreeMap;
+
+use tollgate_model::{CallCounts, FailureRate, Label, RecentCalls};
 use tollgate_proto::v1::Alert;
 
 use super::{
-    kind::{CALLS_FAIL, WHOLE_RESOURCE},
+    kind::{CALLS_FAIL, CONSUMER_FAILS, WHOLE_RESOURCE},
     resource_health::{CALLS_MIN, ResourceHealth},
-    traffic::{FIVE_MINUTES, HALF_A_MINUTE, Traffic},
-    wording::plural,
+    wording::{escape_name, plural},
 };
 use crate::{
     reason::{Impact, Reason},
     text::by_cause,
 };
 
-/// The alert for failed calls. It is fading if the failures are too few to open it, but no recovery is proven.
-pub(super) fn failing_alert(name: &str, health: &ResourceHealth<'_>, traffic: &Traffic) -> Option<Alert> {
-    let five_minutes = FailureRate::of_five_minutes(name, health, traffic);
-    let half_minute = FailureRate::of_half_a_minute(name, traffic, five_minutes.failed);
-    let many_fail_now = half_minute.exceeds_percent(25);
-    // A rarely used resource has too few calls in half a minute, so look at five minutes too.
-    let nearly_all_fail = !health.is_served_since_failure && five_minutes.exceeds_percent(90);
+/// The minimum number of failed calls for the alert about one consumer. It exceeds [`CALLS_MIN`], because one of many consumers
+/// is more likely to be unlucky.
+const CONSUMER_CALLS_MIN: u64 = 5;
 
+pub(super) fn failure_alerts(name: &str, health: &ResourceHealth<'_>) -> Vec<Alert> {
+    let failing_consumers = failing_consumers(&health.calls);
+    let mut alerts = Vec::from_iter(resource_alert(name, health, &failing_consumers));
+    // An outage, and the minutes after it, are no consumer's own problem.
+    let mut others = health.calls.total.five_minutes;
+    for counts in failing_consumers.values() {
+        others.calls = others.calls.saturating_sub(counts.five_minutes.calls);
+        others.failed = others.failed.saturating_sub(counts.five_minutes.failed);
+    }
+    let others_fail = alerts.iter().any(|alert| !alert.is_fading) || exceeds_percent(others, 10);
+    for (consumer, counts) in &failing_consumers {
+        let alert = consumer_alert(name, consumer, counts);
+        alerts.push(Alert { is_fading: alert.is_fading || others_fail, ..alert });
+    }
+    alerts
+}
+
+/// Whether more than `percent` of the calls have failed, even without the few failures that could be chance.
+fn exceeds_percent(rate: FailureRate, percent: u64) -> bool {
+    let beyond_chance = rate.failed.saturating_sub(CALLS_MIN - 1);
+    beyond_chance.saturating_mul(100) > rate.calls.saturating_mul(percent)
+}
+
+fn resource_alert(
+    name: &str,
+    health: &ResourceHealth<'_>,
+    failing_consumers: &BTreeMap<&Label, CallCounts>,
+) -> Option<Alert> {
+    let calls = &health.calls.total;
+    let FailureRate { calls: granted, failed } = calls.five_minutes;
+    // A rarely used resource has too few calls in half a minute, so look at five minutes too.
+    let nearly_all_fail = calls.awaits_success() && failed >= CALLS_MIN && failed * 10 > granted * 9;
+    let many_fail = nearly_all_fail || exceeds_percent(calls.half_minute, 25);
     let proxy_cause = health.proxy_cause();
-    let opens_alert = many_fail_now || nearly_all_fail || health.is_circuit_open || proxy_cause.is_some();
+    let opens_alert = many_fail || health.is_circuit_open || proxy_cause.is_some();
     // Keep the alert open until calls succeed. Failures also stop when the callers merely give up.
-    let awaits_success = health.proxy_reports().any(|upstream| upstream.awaits_success);
-    let keeps_alert_open = awaits_success || half_minute.exceeds_percent(10) || traffic.ends_in_errors(name);
-    if !opens_alert && !keeps_alert_open {
+    let awaits_success =
+        calls.awaits_success() || health.proxy_reports().any(|upstream| upstream.awaits_success);
+    if !opens_alert && !awaits_success && !exceeds_percent(calls.half_minute, 10) {
         return None;
     }
 
-    let detail = failure_detail(five_minutes.failed, proxy_cause, health);
-    let alert = CALLS_FAIL.alert(name, WHOLE_RESOURCE, format!("Calls to {name} fail."), detail);
-    Some(Alert { is_fading: !opens_alert, ..alert })
-}
-
-/// How many of a resource's calls have failed in a recent period.
-struct FailureRate {
-    failed: u64,
-    calls: u64,
-}
-
-impl FailureRate {
-    fn of_five_minutes(name: &str, health: &ResourceHealth<'_>, traffic: &Traffic) -> FailureRate {
-        let failed = health.failures.values().copied().fold(0, u64::saturating_add);
-        FailureRate { failed, calls: traffic.last(FIVE_MINUTES, name).calls() }
-    }
-
-    /// Caps the history's errors at `failed_max`, because the history also counts the callers' own mistakes, such as 404s.
-    fn of_half_a_minute(name: &str, traffic: &Traffic, failed_max: u64) -> FailureRate {
-        let span = traffic.last(HALF_A_MINUTE, name);
-        let errors = span.sum(|history| &history.client_errors)
-            + span.sum(|history| &history.server_errors)
-            + span.sum(|history| &history.timeouts);
-        FailureRate { failed: errors.min(failed_max), calls: span.calls() }
-    }
-
-    /// Whether more than `percent` of the calls have failed, and too many for chance.
-    fn exceeds_percent(&self, percent: u64) -> bool {
-        self.failed >= CALLS_MIN && self.failed.saturating_mul(100) > self.calls.saturating_mul(percent)
-    }
-}
-
-fn failure_detail(failed: u64, proxy_cause: Option<Reason>, health: &ResourceHealth<'_>) -> String {
-    let mut sentences = Vec::new();
-    if failed > 0 {
-        let causes = by_cause(&health.failures);
-        sentences.push(format!("{} failed in the last 5 minutes: {causes}.", plural(failed, "call")));
-    }
+    let mut sentences = Vec::from_iter(failures_sentence(calls));
+    // Name a consumer only if the others have no failures worth mentioning.
+    let culprit = failing_consumers.iter().find(|(consumer, counts)| {
+        let is_alone = counts.five_minutes.failed * 10 >= failed * 9 && counts.five_minutes.calls < granted;
+        is_alone && failed > 0 && !consumer.is_empty()
+    });
+    let consumer = culprit.map(|(consumer, _)| escape_name(consumer.as_str()));
+    sentences.extend(consumer.as_ref().map(|consumer| format!("They are calls of `{consumer}`.")));
     if health.is_circuit_open {
         sentences.push("The circuit is open, so other calls wait.".to_owned());
     }
-    sentences.extend(advice(proxy_cause, health).map(str::to_owned));
-    sentences.join(" ")
+    // Prefer the proxy's reason, unless it only reports long waits that the open circuit breaker has caused.
+    let is_symptom = |reason: &Reason| health.is_circuit_open && reason.impact() == Some(Impact::LongWaits);
+    match proxy_cause.filter(|reason| !is_symptom(reason)) {
+        Some(reason) => sentences.push(reason.explanation().to_owned()),
+        None if failed > 0 || health.is_circuit_open => sentences.push(advice(calls).to_owned()),
+        None => {}
+    }
+    let alert = CALLS_FAIL.alert(name, WHOLE_RESOURCE, format!("Calls to {name} fail."), sentences.join(" "));
+    Some(Alert { is_fading: !opens_alert, consumer: consumer.unwrap_or_default(), ..alert })
 }
 
-fn advice(proxy_cause: Option<Reason>, health: &ResourceHealth<'_>) -> Option<&'static str> {
-    let mostly_credential_errors = health.rejected_calls * 2 > health.failures.values().sum();
-    if let Some(reason) = proxy_cause {
-        // Prefer the proxy's reason, unless it only reports long waits that the open circuit breaker has caused.
-        let is_only_a_symptom = health.is_circuit_open && reason.impact() == Some(Impact::LongWaits);
-        if !is_only_a_symptom {
-            return Some(reason.explanation());
+/// The consumers for which at least half of the latest calls have failed, with those calls. If that holds only at some of a
+/// consumer's endpoints, the calls to those endpoints.
+fn failing_consumers(calls: &RecentCalls) -> BTreeMap<&Label, CallCounts> {
+    let is_failing =
+        |counts: &CallCounts| counts.latest.failed >= CONSUMER_CALLS_MIN && half_fail(counts.latest);
+    let mut at_all_endpoints = BTreeMap::<_, CallCounts>::new();
+    let mut failing = BTreeMap::<_, CallCounts>::new();
+    for (group, counts) in &calls.groups {
+        at_all_endpoints.entry(&group.consumer).or_default().add(counts);
+        if is_failing(counts) {
+            failing.entry(&group.consumer).or_default().add(counts);
         }
     }
-    if mostly_credential_errors {
-        Some(Reason::CredentialRejected.explanation())
-    } else if health.is_circuit_open || !health.failures.is_empty() {
-        Some("Check the vendor's status page.")
+    failing.extend(at_all_endpoints.into_iter().filter(|(_, counts)| is_failing(counts)));
+    failing.retain(|_, counts| counts.awaits_success() || counts.half_minute.failed > 0);
+    failing
+}
+
+fn half_fail(rate: FailureRate) -> bool {
+    rate.failed > 0 && rate.failed * 2 >= rate.calls
+}
+
+fn consumer_alert(name: &str, consumer: &Label, counts: &CallCounts) -> Alert {
+    let consumer = escape_name(consumer.as_str());
+    let summary = match consumer.as_str() {
+        "" => format!("Some calls to {name} keep failing."),
+        _ => format!("Calls of `{consumer}` to {name} fail."),
+    };
+    let mut sentences = Vec::from_iter(failures_sentence(counts));
+    sentences.push(advice(counts).to_owned());
+    let alert = CONSUMER_FAILS.alert(name, &format!("consumer {consumer}"), summary, sentences.join(" "));
+    Alert { is_fading: !half_fail(counts.half_minute), consumer, ..alert }
+}
+
+fn failures_sentence(counts: &CallCounts) -> Option<String> {
+    let failed = counts.five_minutes.failed;
+    let causes = by_cause(&counts.failures());
+    (failed > 0).then(|| format!("{} failed in the last 5 minutes: {causes}.", plural(failed, "call")))
+}
+
+fn advice(counts: &CallCounts) -> &'static str {
+    if counts.rejected() * 2 > counts.five_minutes.failed {
+        Reason::CredentialRejected.explanation()
     } else {
-        None
+        "Check the vendor's status page."
     }
 }

@@ -33,6 +33,7 @@ pub const CALLBACKS_FAIL: Kind = kind("callbacks_fail", "warning", 30);
 pub const CONFIG_REJECTED: Kind = kind("config_rejected", "warning", 20);
 pub const REFRESHES_HELD: Kind = kind("refreshes_held", "warning", 60);
 pub const REFUSALS: Kind = kind("refusals", "warning", 300);
+pub const CONSUMER_FAILS: Kind = kind("consumer_fails", "warning", 20);
 pub const QUOTA_70: Kind = kind("quota_70", "warning", 5);
 pub const QUOTA_WILL_NOT_LAST: Kind = kind("quota_will_not_last", "warning", 900);
 pub const MANY_DEAD_LETTERS: Kind = kind("many_dead_letters", "critical", 30);
@@ -52,7 +53,7 @@ pub const DISK_FULL: Kind = kind("disk_full", "critical", 10);
 pub const CLUSTER_DOWN: Kind = kind("cluster_down", "critical", 10);
 
 /// From the least to the most severe.
-pub const ALL: [Kind; 26] = [
+pub const ALL: [Kind; 27] = [
     TEST,
     RESTARTED,
     IMPORT_FINISHED,
@@ -62,6 +63,7 @@ pub const ALL: [Kind; 26] = [
     CONFIG_REJECTED,
     REFRESHES_HELD,
     REFUSALS,
+    CONSUMER_FAILS,
     QUOTA_70,
     QUOTA_WILL_NOT_LAST,
     MANY_DEAD_LETTERS,

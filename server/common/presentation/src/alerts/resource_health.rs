@@ -1,7 +1,6 @@
 //! The facts about one resource from which its alerts are built. A node collects them from its limiter and the proxies' reports.
 
-use std::collections::BTreeMap;
-
+use tollgate_model::RecentCalls;
 use tollgate_proto::v1::{ProxyOverview, ProxyUpstream};
 
 use super::proxies::cause;
@@ -13,7 +12,7 @@ pub(super) const CALLS_MIN: u64 = 3;
 /// What is wrong with a resource or a template.
 #[derive(Default)]
 pub struct ResourceHealth<'a> {
-    /// Nothing is granted, and no used-up quota explains that.
+    /// Nothing is granted. A used-up quota does not count, and neither does a full limit that denies no direct call.
     pub is_stopped: bool,
     /// A quota is used up.
     pub is_out_of_quota: bool,
@@ -29,16 +28,10 @@ pub struct ResourceHealth<'a> {
     pub rejected_keys: u64,
     /// A circuit is open because the vendor fails.
     pub is_circuit_open: bool,
-    /// The calls that have failed in the last 5 minutes, by cause.
-    pub failures: BTreeMap<String, u64>,
-    /// How many of those calls have failed because of the credential.
-    pub rejected_calls: u64,
-    /// The vendor has served a call after the last failure.
-    pub is_served_since_failure: bool,
+    /// How the recent calls have ended.
+    pub calls: RecentCalls,
     /// Requests are blocked, but only by budgets, as an operator has intended.
     pub waits_only_for_budgets: bool,
-    /// Imports wait for a limit, which is their purpose, and no other caller is blocked.
-    pub only_imports_wait: bool,
     /// The proxies that serve the resource.
     pub proxies: Vec<&'a ProxyOverview>,
     /// The last reports of stopped proxies that have no successor.
@@ -59,7 +52,7 @@ pub enum FullLimit {
 /// How many instances of a template need attention.
 #[derive(Clone, Copy, Default)]
 pub struct Tenants {
-    /// Nothing is granted to them, and no used-up quota explains that.
+    /// They are stopped, as in [`ResourceHealth::is_stopped`].
     pub stopped: u64,
     /// The vendor rejects their credential, or their circuit is open.
     pub failing: u64,
@@ -108,7 +101,8 @@ impl ResourceHealth<'_> {
 
     /// Whether the vendor rejects the credential, or a circuit is open.
     pub fn keeps_failing(&self) -> bool {
-        let is_rejected = self.rejected_calls >= CALLS_MIN && !self.is_served_since_failure;
+        let is_rejected =
+            self.calls.total.rejected() >= CALLS_MIN && !self.calls.total.is_served_since_failure();
         self.is_circuit_open || self.rejected_keys > 0 || is_rejected
     }
 }

@@ -6,7 +6,7 @@
 use tollgate_proto::v1::Alert;
 
 use super::{
-    failures::failing_alert,
+    failures::failure_alerts,
     kind::{CALLS_FAIL, MANY_REFUSALS, REFUSALS, STOPPED, WHOLE_RESOURCE},
     resource_health::{CALLS_MIN, FullLimit, ResourceHealth},
     tenants::{failing_tenants_alert, stopped_tenants_alert},
@@ -17,12 +17,11 @@ use crate::text::{argument, thousands};
 
 /// The alerts for a resource or a template, apart from its quotas and its deferred calls.
 pub fn resource_alerts(name: &str, health: &ResourceHealth<'_>, traffic: &Traffic) -> Vec<Alert> {
-    let mut alerts = Vec::new();
-    alerts.extend(failing_alert(name, health, traffic));
-    alerts.extend(stopped_alert(name, health, traffic));
+    let mut alerts = failure_alerts(name, health);
+    alerts.extend(stopped_alert(name, health));
     alerts.extend(rejected_keys_alert(name, health));
     alerts.extend(refusal_alerts(name, traffic));
-    alerts.extend(failing_tenants_alert(name, health, traffic));
+    alerts.extend(failing_tenants_alert(name, health));
     alerts.extend(stopped_tenants_alert(name, health.tenants.stopped));
     for alert in &mut alerts {
         alert.detail += &format!(" `tollgate resource why {}` shows more.", argument(name));
@@ -45,7 +44,7 @@ fn rejected_keys_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert>
 }
 
 /// The alert for a resource that grants nothing, or whose vendor has asked for a long wait.
-fn stopped_alert(name: &str, health: &ResourceHealth<'_>, traffic: &Traffic) -> Option<Alert> {
+fn stopped_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
     if health.has_long_vendor_wait && !health.is_out_of_quota {
         let detail =
             "It has asked for a long wait. Check its status page, and compare the limits with the vendor's.";
@@ -57,39 +56,32 @@ fn stopped_alert(name: &str, health: &ResourceHealth<'_>, traffic: &Traffic) -> 
         ));
     }
     // Do not alert while calls still get through. A full sliding window grants a new call whenever an old call leaves it.
-    let still_grants = !health.is_paused && traffic.last(HALF_A_MINUTE, name).calls() > 0;
-    // `failing_alert` reports an open circuit.
+    let still_grants = !health.is_paused && health.calls.total.half_minute.calls > 0;
+    // `failure_alerts` reports an open circuit.
     if !health.is_stopped || health.is_circuit_open || still_grants {
         return None;
     }
-    let detail = stopped_detail(name, health)?;
+    let detail = stopped_detail(name, health);
     Some(STOPPED.alert(name, WHOLE_RESOURCE, format!("Nothing is granted for {name}."), detail))
 }
 
-/// Explains why nothing is granted. `None` if only imports wait for a rate limit, which needs no alert.
-fn stopped_detail(name: &str, health: &ResourceHealth<'_>) -> Option<String> {
-    if health.is_paused {
-        return Some(format!(
-            "The resource is paused. When the reason is gone, run `tollgate resource resume {}`.",
-            argument(name)
-        ));
-    }
-    let detail = match &health.full_limit {
-        Some(FullLimit::Slots(limit)) => format!(
-            "All slots of `{}` are taken. `tollgate resource usage {}` lists their holders.",
-            escape_name(limit),
-            argument(name)
-        ),
-        Some(FullLimit::Rate(_)) if health.only_imports_wait => return None,
-        Some(FullLimit::Rate(limit)) => {
-            format!(
-                "The limit `{}` is used up. Slow down the work that can wait, or defer it.",
-                escape_name(limit)
-            )
+/// Explains why nothing is granted.
+fn stopped_detail(name: &str, health: &ResourceHealth<'_>) -> String {
+    let name = argument(name);
+    match &health.full_limit {
+        _ if health.is_paused => {
+            format!("The resource is paused. When the reason is gone, run `tollgate resource resume {name}`.")
         }
+        Some(FullLimit::Slots(limit)) => format!(
+            "All slots of `{}` are taken, and calls are denied. `tollgate resource usage {name}` lists their holders.",
+            escape_name(limit),
+        ),
+        Some(FullLimit::Rate(limit)) => format!(
+            "The limit `{}` is used up, and calls are denied. Defer them, or give them a budget with a reserve.",
+            escape_name(limit)
+        ),
         None => "None of its keys is usable. Check their states.".to_owned(),
-    };
-    Some(detail)
+    }
 }
 
 /// The alerts for a vendor that rate-limits over 5 % or over 1 % of the calls.

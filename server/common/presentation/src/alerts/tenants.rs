@@ -8,7 +8,6 @@ use tollgate_proto::v1::{Alert, ProxyUpstream};
 use super::{
     kind::{TENANTS_FAIL, TENANTS_STOPPED},
     resource_health::{ResourceHealth, Tenants},
-    traffic::Traffic,
     wording::plural,
 };
 use crate::reason::Reason;
@@ -25,17 +24,13 @@ pub(super) fn stopped_tenants_alert(name: &str, stopped: u64) -> Option<Alert> {
 
 /// The alert for the failing tenants of a template. If no tenant fails now but the last calls have failed, it is fading: it
 /// stays open, but does not newly open.
-pub(super) fn failing_tenants_alert(
-    name: &str,
-    health: &ResourceHealth<'_>,
-    traffic: &Traffic,
-) -> Option<Alert> {
+pub(super) fn failing_tenants_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
     // Use the largest report instead of the sum, because proxies that share a store report the same tenants.
     let report = health.proxy_reports().max_by_key(|upstream| upstream.failing_tenant_count);
     // Take the maximum, because the counts overlap: a tenant without an OAuth token often has rejected calls too.
     let failing = health.tenants.failing.max(report.map_or(0, |report| report.failing_tenant_count));
     let is_template = name.ends_with('*');
-    let keeps_alert_open = failing > 0 || (is_template && traffic.ends_in_errors(name));
+    let keeps_alert_open = failing > 0 || (is_template && health.calls.total.awaits_success());
     if !keeps_alert_open {
         return None;
     }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use tollgate_model::{CallCounts, CallError, CallGroup, FailureCause, FailureRate, Label, RecentCalls};
 use tollgate_proto::v1::{
     ConsumerHistory, DeferredCalls, GetHistoryResponse, Import, ProxyOverview, ProxyUpstream, ResourceHistory,
 };
@@ -235,47 +236,77 @@ fn a_quota_is_predicted_to_run_out_only_while_heavy_use_continues() {
 }
 
 #[test]
-fn failures_and_refusals_raise_alerts_only_above_a_percentage_of_all_calls() {
-    let alerts = |calls, failed: u64, throttled| {
-        let health = ResourceHealth { failures: [("503".to_owned(), failed)].into(), ..Default::default() };
-        open_kinds(&resource_alerts("crm", &health, &traffic(|_| calls, throttled))).join(" ")
-    };
-    // `calls` and `throttled` are per 30 s, whereas `failed` is the total of five minutes.
-    for (calls, failed, throttled, expected) in [
-        (100, 20, 0, ""),
-        (1, 11, 0, "calls_fail"),
-        (0, 2, 0, ""),
-        (100, 0, 1, ""),
-        (100, 0, 2, "refusals"),
-        (100, 0, 6, "many_refusals"),
+fn refusals_raise_alerts_only_above_a_percentage_of_all_calls() {
+    for (throttled, expected) in [(1, ""), (2, "refusals"), (6, "many_refusals")] {
+        let alerts = resource_alerts("crm", &ResourceHealth::default(), &traffic(|_| 100, throttled));
+        assert_eq!(open_kinds(&alerts).concat(), expected, "{throttled} of 100 throttled");
+    }
+}
+
+/// The calls of the last half minute. Each group is `(consumer, endpoint, failed calls, all calls)`.
+fn recent_calls(groups: &[(&str, &str, u64, u64)]) -> RecentCalls {
+    let mut recent = RecentCalls::default();
+    for &(consumer, endpoint, failed, calls) in groups {
+        let rate = FailureRate { calls, failed };
+        let counts = CallCounts {
+            errors: [(CallError::Failure(FailureCause::Status(503)), failed)].into(),
+            half_minute: rate,
+            five_minutes: rate,
+            latest: rate,
+            last_failure: u64::from(failed > 0),
+            last_served: if failed < calls { 2 } else { 0 },
+            has_failed_last: failed == calls,
+        };
+        let group =
+            CallGroup { consumer: Label::new(consumer).unwrap(), endpoint: Label::new(endpoint).unwrap() };
+        recent.total.add(&counts);
+        recent.add_group(&group, &counts);
+    }
+    recent
+}
+
+fn alerts_about(calls: RecentCalls) -> Vec<Alert> {
+    resource_alerts("crm", &ResourceHealth { calls, ..Default::default() }, &Traffic::default())
+}
+
+#[test]
+fn many_failures_are_critical_and_a_consumer_that_fails_alone_is_a_warning() {
+    const SYNC: (&str, &str, u64, u64) = ("sync", "GET /contacts", 0, 100);
+    for (groups, expected) in [
+        (&[("sync", "", 20, 100)][..], ""),
+        (&[("sync", "", 30, 100)], "calls_fail"),
+        (&[("sync", "", 2, 2)], ""),
+        (&[("sync", "", 3, 3)], "calls_fail"),
+        // A rare error can hit three calls of a few by chance.
+        (&[("sync", "", 3, 10)], ""),
+        (&[SYNC, ("billing", "", 4, 4)], ""),
+        (&[SYNC, ("billing", "", 5, 5)], "consumer_fails billing"),
+        (&[SYNC, ("billing", "", 6, 20)], ""),
+        (&[SYNC, ("billing", "POST /a", 3, 3), ("billing", "POST /b", 3, 3)], "consumer_fails billing"),
+        (&[SYNC, ("sync", "POST /invoices", 8, 8)], "consumer_fails sync"),
+        (&[SYNC, ("billing", "", 9, 9), ("mail", "", 9, 9)], "consumer_fails billing, consumer_fails mail"),
+        (&[SYNC, ("billing", "", 90, 90)], "calls_fail billing"),
+        (&[("sync", "", 100, 100), ("billing", "", 90, 90)], "calls_fail"),
     ] {
-        assert_eq!(alerts(calls, failed, throttled), expected, "{failed} failed, {throttled} throttled");
+        let alerts = alerts_about(recent_calls(groups));
+        let described =
+            open(&alerts).map(|alert| format!("{} {}", alert.kind, alert.consumer).trim().to_owned());
+        assert_eq!(Vec::from_iter(described).join(", "), expected, "{groups:?}");
     }
 }
 
 #[test]
 fn an_alert_about_failed_calls_lasts_until_a_call_succeeds() {
-    let alert_lasts = |failed_steps_ago: usize, succeeded_steps_ago: usize| {
-        let mut traffic =
-            traffic(|step| u64::from(step == failed_steps_ago || step == succeeded_steps_ago), 0);
-        let errors = self::traffic(|step| u64::from(step == failed_steps_ago), 0);
-        for (period, errors) in traffic.0.iter_mut().zip(errors.0) {
-            period.resources[0].client_errors = errors.resources[0].calls.clone();
+    for (last_served, expected) in [(0, &["calls_fail", "consumer_fails"][..]), (2, &[])] {
+        let mut calls = recent_calls(&[("billing", "", 9, 9)]);
+        // The failures are an hour old.
+        for counts in calls.groups.values_mut().chain([&mut calls.total]) {
+            let CallCounts { latest, last_failure, has_failed_last, .. } = *counts;
+            *counts = CallCounts { latest, last_failure, last_served, has_failed_last, ..Default::default() };
         }
-        resource_alerts("crm", &ResourceHealth::default(), &traffic)
-            .iter()
-            .any(|alert| alert.kind == "calls_fail" && alert.is_fading)
-    };
-
-    // The alert lasts only if the failure is more recent than the success.
-    for (failed_steps_ago, succeeded_steps_ago, expected) in
-        [(50, 60, true), (1_000, 1_001, true), (60, 50, false), (1_000, 3, false)]
-    {
-        assert_eq!(
-            alert_lasts(failed_steps_ago, succeeded_steps_ago),
-            expected,
-            "failed {failed_steps_ago} steps ago"
-        );
+        let alerts = alerts_about(calls);
+        assert!(alerts.iter().all(|alert| alert.is_fading));
+        assert_eq!(Vec::from_iter(alerts.iter().map(|alert| &alert.kind)), expected);
     }
 }
 
@@ -461,15 +492,5 @@ fn the_manual_lists_every_kind_of_alert() {
     for kind in kind::ALL {
         let name = kind.alert("", "", String::new(), String::new()).kind;
         assert!(page.contains(&format!("`{name}`")), "{name}");
-    }
-}
-
-#[test]
-fn an_exhausted_limit_raises_no_alert_if_only_imports_are_waiting() {
-    for only_imports_wait in [false, true] {
-        let full_limit = Some(FullLimit::Rate("hourly".to_owned()));
-        let health =
-            ResourceHealth { is_stopped: true, full_limit, only_imports_wait, ..ResourceHealth::default() };
-        assert_eq!(resource_alerts("crm", &health, &Traffic::default()).is_empty(), only_imports_wait);
     }
 }

@@ -14,7 +14,7 @@ pub fn cause_of_failure(cause: &str) -> String {
         "no_status" => "without an HTTP status (as for a refused connection)".to_owned(),
         "hung_up" => "because the caller gave up".to_owned(),
         "broke_off" => "because the response broke off".to_owned(),
-        // The history has these failures, but this node did not see them, and so does not know their causes.
+        // Only nodes older than 0.7.0 report this cause.
         "other" => "before this node started".to_owned(),
         status => format!("with {status}"),
     }

@@ -1,11 +1,18 @@
 //! Calls that fail although they get permits, and proxies that are gone.
 
-use tollgate_proto::v1::{CircuitState, GetResourceUsageResponse, ProxyProblem};
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::{obstacle::State, vendor::conditions_in_use, wording::pluralize};
+use tollgate_proto::v1::{CallResults, CircuitState, GetResourceUsageResponse, ProxyProblem};
+
+use super::{
+    delays::name_of_consumer,
+    obstacle::State,
+    vendor::conditions_in_use,
+    wording::{list, pluralize},
+};
 use crate::{
     reason::Reason,
-    text::{by_cause, cause_of_failure},
+    text::{by_cause, cause_of_failure, thousands},
 };
 
 /// Further proxies with a problem are only counted.
@@ -19,37 +26,72 @@ pub struct Failures {
     pub sentences: Vec<String>,
 }
 
-/// Summarizes a resource's failed calls from three sources: reported call outcomes, circuit breakers and the proxies' reports.
+/// Selects the failed calls or the client errors.
+type Errors = fn(&CallResults) -> &BTreeMap<String, u64>;
+
+/// Describes a resource's failed calls and the problems of its proxies.
 pub fn failures(usage: &GetResourceUsageResponse, state: State) -> Failures {
-    // A condition is the vendor-related state of the resource or of one of its keys, which includes a circuit breaker.
-    let conditions = usage.resource.iter().flat_map(conditions_in_use);
-    let circuits = conditions.filter_map(|condition| condition.circuit);
-    let circuit_is_open = circuits.clone().any(|circuit| circuit.state() != CircuitState::Closed);
-
-    // The three sources count the same calls, so take the highest count.
-    let reported = sum(usage.failed_calls.values().copied());
-    let in_circuits = sum(circuits.map(|circuit| circuit.failures));
-    let in_proxies = sum(usage.proxy_problems.iter().map(|proxy| proxy.failed_calls));
-    let calls = reported.max(in_circuits).max(in_proxies);
-
+    let failed = sum(usage.failed_calls.values().copied());
     let problems = problems_to_mention(usage, state);
     let proxies_fail = any_proxy_fails(&problems, usage);
     let mut sentences = proxy_sentences(&problems);
 
-    // The number of failed calls comes first, unless the proxies' sentences explain the failures.
+    // The failed calls come first, unless the proxies' sentences explain the failures.
     let insert_at = if proxies_fail { sentences.len() } else { 0 };
-    if reported > 0 {
-        sentences.insert(insert_at, failed_calls_sentence(usage, reported));
-    } else if in_circuits > 0 && !circuit_is_open {
-        sentences
-            .insert(insert_at, format!("{} failed.", pluralize(in_circuits, "recent call", "recent calls")));
-    }
+    let how_many = (failed > 0).then(|| failed_calls_sentence(usage, failed));
+    let where_from = groups_sentence("Failures", usage, |results| &results.failed_calls);
+    sentences.splice(insert_at..insert_at, how_many.into_iter().chain(where_from));
 
-    // `rejected_calls` failed because of the credential, its permissions or the account's credit.
     // Discount credential rejections once a later call has succeeded. Other errors still count, as they may be intermittent.
-    let outdated_rejections = if usage.served_since_failure { usage.rejected_calls } else { 0 };
-    let calls_fail = reported > outdated_rejections || in_circuits > 0;
-    Failures { is_failing: calls_fail || proxies_fail || circuit_is_open, calls, sentences }
+    let outdated_rejections = if has_recovered(usage) { usage.rejected_calls } else { 0 };
+    let mut circuits =
+        usage.resource.iter().flat_map(conditions_in_use).filter_map(|condition| condition.circuit);
+    let circuit_is_open = circuits.any(|circuit| circuit.state() != CircuitState::Closed);
+    let is_failing = failed > outdated_rejections || proxies_fail || circuit_is_open;
+    // The tally lacks the calls that fail inside a proxy, such as those without an access token.
+    let in_proxies = sum(usage.proxy_problems.iter().map(|proxy| proxy.failed_calls));
+    Failures { is_failing, calls: failed.max(in_proxies), sentences }
+}
+
+/// The sentences about client errors, such as 400 and 404, and whether most calls have one.
+pub fn client_errors(usage: &GetResourceUsageResponse) -> (Vec<String>, bool) {
+    let Some(results) = usage.results.as_ref().filter(|results| !results.client_errors.is_empty()) else {
+        return (Vec::new(), false);
+    };
+    let errors = sum(results.client_errors.values().copied());
+    let mut sentences = vec![format!(
+        "{} got a client error: {}.",
+        share_of_calls(errors, usage),
+        by_cause(&results.client_errors)
+    )];
+    sentences.extend(groups_sentence("Client errors", usage, |results| &results.client_errors));
+    (sentences, errors * 2 > results.calls)
+}
+
+/// Such as `8 of 135 recent calls`.
+fn share_of_calls(part: u64, usage: &GetResourceUsageResponse) -> String {
+    match usage.results.as_ref().map(|results| results.calls) {
+        Some(all) if all > part => format!("{} of {} recent calls", thousands(part), thousands(all)),
+        _ => pluralize(part, "recent call", "recent calls"),
+    }
+}
+
+/// Names the consumers and endpoints that have errors. Those at which most calls have an error come first.
+fn groups_sentence(title: &str, usage: &GetResourceUsageResponse, errors: Errors) -> Option<String> {
+    let count = |group: &CallResults| sum(errors(group).values().copied());
+    let mut groups: Vec<_> = usage.results_with_errors.iter().filter(|group| count(group) > 0).collect();
+    if groups.iter().all(|group| group.consumer.is_empty() && group.endpoint.is_empty()) {
+        return None;
+    }
+    groups.sort_by_key(|group| Reverse((count(group) * 2 >= group.calls, count(group))));
+    let describe = |group: &CallResults| {
+        let endpoint =
+            if group.endpoint.is_empty() { String::new() } else { format!(" at `{}`", group.endpoint) };
+        let consumer = name_of_consumer(&group.consumer);
+        format!("{consumer}{endpoint} ({} of {})", thousands(count(group)), thousands(group.calls))
+    };
+    let groups: Vec<_> = groups.into_iter().map(describe).collect();
+    Some(format!("{title} by consumer: {}.", list(&groups)))
 }
 
 /// The proxies' problems that the explanation covers, starting with the worst.
@@ -133,23 +175,30 @@ fn has_problem(proxy: &ProxyProblem, reason: Reason) -> bool {
 
 fn failed_calls_sentence(usage: &GetResourceUsageResponse, calls: u64) -> String {
     let hint = credential_hint(usage);
-    let calls = pluralize(calls, "recent call", "recent calls");
+    let calls = share_of_calls(calls, usage);
     match Vec::from_iter(usage.failed_calls.keys())[..] {
         [cause] => format!("{calls} failed {}.{hint}", cause_of_failure(cause)),
         _ => format!("{calls} failed: {}.{hint}", by_cause(&usage.failed_calls)),
     }
 }
 
+/// Whether the vendor has served a call since the failures. Another consumer's success says nothing about a group that has only
+/// failures.
+fn has_recovered(usage: &GetResourceUsageResponse) -> bool {
+    let only_fails =
+        |group: &CallResults| group.calls > 1 && sum(group.failed_calls.values().copied()) >= group.calls;
+    usage.served_since_failure && !usage.results_with_errors.iter().any(only_fails)
+}
+
 /// Says whether the credential has worked since the failures, or should be checked. Empty, or starts with a space.
 fn credential_hint(usage: &GetResourceUsageResponse) -> &'static str {
-    let is_rejected = usage.rejected_calls > 0;
     let proxy_gave_hint =
         usage.proxy_problems.iter().any(|proxy| has_problem(proxy, Reason::CredentialRejected));
-    if usage.served_since_failure && usage.rejected_calls > 1 {
+    if has_recovered(usage) && usage.rejected_calls > 1 {
         " The vendor has served a call since. If more calls fail, check each caller's credential and its permissions."
-    } else if usage.served_since_failure {
+    } else if has_recovered(usage) {
         " The vendor has served a call since."
-    } else if is_rejected && !proxy_gave_hint {
+    } else if usage.rejected_calls > 0 && !proxy_gave_hint {
         " Check the credential, its permissions and the account's credit."
     } else {
         ""

@@ -17,6 +17,9 @@ use crate::text::{
     thousands,
 };
 
+/// A limit with at least this period is a quota.
+const QUOTA_PERIOD: Duration = Duration::from_secs(86_400);
+
 /// One obstacle (a reason why requests wait) for each full limit. Skips shadow limits, which count calls but never block them.
 pub fn obstacles(usage: &GetResourceUsageResponse) -> Vec<Obstacle> {
     let Some(resource) = &usage.resource else { return Vec::new() };
@@ -88,7 +91,7 @@ fn obstacle_if_full(limit: &Limit, figures: &LimitFigures, held_slots: &[HeldSlo
         return Some(obstacle(
             limit,
             expected_wait,
-            format!("{}, because {reason}", nothing_granted_phrase(limit)),
+            format!("{} {reason}", opening(limit, expected_wait <= SOON)),
         ));
     }
     Some(used_up_obstacle(limit, counter))
@@ -107,13 +110,13 @@ fn used_up_obstacle(limit: &Limit, counter: &CounterFigures) -> Obstacle {
         }
     };
     let (room_in, room_sentence) = time_until_room(limit, counter);
-    let sentence = format!(
-        "{}, because `{}` is used up: {} of {}{others}. {room_sentence}.{note_on_others}",
-        nothing_granted_phrase(limit),
-        limit.name,
-        thousands(counter.used),
-        thousands(counter.amount),
-    );
+    // A leaky bucket is full after every call.
+    let figures = match limit.kind {
+        Some(Kind::LeakyBucket(_)) => "spaces the calls evenly".to_owned(),
+        _ => format!("is used up: {} of {}{others}", thousands(counter.used), thousands(counter.amount)),
+    };
+    let opening = opening(limit, room_in <= SOON || period(limit) < QUOTA_PERIOD);
+    let sentence = format!("{opening} `{}` {figures}. {room_sentence}.{note_on_others}", limit.name);
     obstacle(limit, room_in, sentence)
 }
 
@@ -172,6 +175,28 @@ fn scoped_obstacle_if_full(limit: &Limit, figures: &LimitFigures) -> Option<Obst
 fn obstacle(limit: &Limit, expected_wait: Duration, sentence: String) -> Obstacle {
     let counts_all = limit.operations.is_empty() && limit.dimension.is_empty();
     Obstacle::new(if counts_all && expected_wait > SOON { State::Stopped } else { State::Limited }, sentence)
+}
+
+/// The words before the reason why a limit is full. A rate or slots that are in full use are normal, unlike a used-up quota.
+fn opening(limit: &Limit, is_normal: bool) -> String {
+    if is_normal {
+        format!("Calls run at full speed{}, and", operations_suffix(limit))
+    } else {
+        format!("{}, because", nothing_granted_phrase(limit))
+    }
+}
+
+/// The length of a window, or the period of a bucket's rate.
+fn period(limit: &Limit) -> Duration {
+    let period = match &limit.kind {
+        Some(Kind::FixedWindow(window)) => window.period,
+        Some(Kind::SlidingWindow(window)) => window.period,
+        Some(Kind::TokenBucket(bucket)) => bucket.refill_period,
+        Some(Kind::LeakyBucket(bucket)) => bucket.period,
+        _ => None,
+    };
+    // A window that follows the calendar has no period.
+    period.map_or(QUOTA_PERIOD, from_wire)
 }
 
 fn nothing_granted_phrase(limit: &Limit) -> String {

@@ -85,9 +85,12 @@ pub fn explain(usage: &GetResourceUsageResponse) -> Explanation {
     };
 
     let failures = failures::failures(usage, state);
-    // Failed calls are mentioned first, unless the resource grants nothing at all.
-    let insert_at = if failures.is_failing && state != State::Stopped { 0 } else { sentences.len() };
-    sentences.splice(insert_at..insert_at, failures.sentences);
+    let client_errors = failures::client_errors(usage);
+    for (errors, are_urgent) in [client_errors, (failures.sentences, failures.is_failing)] {
+        // Urgent errors are mentioned first, unless the resource grants nothing at all.
+        let insert_at = if are_urgent && state != State::Stopped { 0 } else { sentences.len() };
+        sentences.splice(insert_at..insert_at, errors);
+    }
 
     sentences.extend(remarks(usage));
     let times = usage.times.and_then(call_times);

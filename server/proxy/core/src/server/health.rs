@@ -81,7 +81,9 @@ pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>
     } else if backlog.blocked_for >= STALLED_AFTER {
         stalled(format!("the next turn is {} away; {queue}", seconds(backlog.blocked_for)))
     } else if backlog.longest_wait >= STALLED_AFTER {
-        stalled(queue)
+        // The wait alone needs no alert, so the cause says whether calls also fail.
+        let cause = upstream.counts.recent.problem().map_or(Reason::CallsWait, |problem| problem.cause);
+        stalled(queue).map_err(|refusal| Refusal { cause, ..refusal })
     } else {
         upstream.counts.recent.problem().map_or(Ok(format!("working: {queue}")), Err)
     }

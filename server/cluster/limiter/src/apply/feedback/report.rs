@@ -19,7 +19,7 @@ use crate::{
         permits::settle,
     },
     model::{
-        CallChange, CallOutcome, CallTarget, CommandError, CommandOutcome, CommandResult, FailureCause,
+        CallChange, CallEnd, CallOutcome, CallTarget, CommandError, CommandOutcome, CommandResult,
         FeedbackRules, Label, LogVersion, Nanos, Pause, PermitId, Report, Resource, ResourceName, Stamp,
         VendorAnswer, Violation,
     },
@@ -66,9 +66,7 @@ impl Limiter {
             cost,
         };
 
-        if is_uncounted_failure(&call) {
-            self.last_entry.calls.push(failure_statistics(report, &call, now));
-        }
+        self.last_entry.calls.push(statistics(report, &call, now));
 
         // Apply the feedback, and reply with the time for which calls like this one must now wait.
         let answer = Some(&report.answer);
@@ -187,16 +185,20 @@ fn is_uncounted_failure(call: &ReportedCall) -> bool {
     }
 }
 
-/// The change to the statistics for a reported failure. It adds no call and no cost, because grants count those.
-fn failure_statistics(report: &Report, call: &ReportedCall, now: Stamp) -> CallChange {
+/// The change to the statistics for a report. It adds no call and no cost, because grants count those.
+fn statistics(report: &Report, call: &ReportedCall, now: Stamp) -> CallChange {
+    let is_duplicate = is_refused_or_failed(report.outcome) && call.was_reported;
     CallChange {
         resource: report.resource.clone(),
         consumer: call.caller.consumer.clone(),
-        granted_at: now.cluster,
+        endpoint: call.caller.endpoint_or_operation().clone(),
+        permit: report.permit,
+        call_id: report.call_id,
+        granted_at: call.stored_permit.map_or(now.cluster, |permit| permit.granted_at),
         calls: 0,
         cost: 0,
-        failure: Some(report.outcome),
-        cause: FailureCause::of(report.outcome, Some(&report.answer)),
+        failure: is_uncounted_failure(call).then_some(report.outcome),
+        result: if is_duplicate { None } else { CallEnd::of(report.outcome, Some(&report.answer)) },
     }
 }
 

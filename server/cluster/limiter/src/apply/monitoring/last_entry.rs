@@ -2,10 +2,14 @@
 //! ignores them, and clones start without them.
 
 use crate::{
-    apply::{UncountedLimit, acquiring::request::Demand},
+    apply::{
+        UncountedLimit,
+        acquiring::request::{CallLabels, Demand},
+        feedback::report::is_refused_or_failed,
+    },
     model::{
-        Acquire, CallChange, CallEvent, CallOutcome, CircuitChange, ClusterTime, FailureCause, Limit,
-        LogVersion, Nanos, QuotaChange, Release, Resource, ResourceName, Scope,
+        Acquire, CallChange, CallEnd, CallEvent, CallOutcome, CircuitChange, ClusterTime, Limit, LogVersion,
+        Nanos, QuotaChange, Release, Resource, ResourceName, Scope,
     },
     state::{Permit, ResourceState},
 };
@@ -119,43 +123,45 @@ pub(crate) fn granted_call(
     CallChange {
         resource: acquire.resource.clone(),
         consumer: acquire.consumer.clone(),
+        endpoint: if acquire.endpoint.is_empty() { &acquire.operation } else { &acquire.endpoint }.clone(),
+        permit: None,
+        call_id: acquire.call_id,
         granted_at: now,
         calls: 1,
         cost: cost.cast_signed(),
         failure: None,
-        cause: None,
+        result: None,
     }
 }
 
 /// The change to the statistics of vendor calls when a permit is released. The permit's debits must already be corrected.
-/// Returns `None` if nothing changed, which is the common case.
 pub(crate) fn released_call(
     state: &ResourceState,
     permit: &Permit,
     cost_at_grant: u64,
     release: &Release,
     log_version: LogVersion,
-) -> Option<CallChange> {
+) -> CallChange {
     let outcome = release.outcome;
     let was_sent = outcome != CallOutcome::NotSent && !returns_unused_permit(release, log_version);
     let actual_cost = if was_sent { debited_cost(state, permit) } else { 0 };
     let cost_change = actual_cost.cast_signed() - cost_at_grant.cast_signed();
     // A failure that was reported before the release is already counted.
     let failure = if is_failure(outcome) && !permit.reported { Some(outcome) } else { None };
-    if was_sent && cost_change == 0 && failure.is_none() {
-        return None;
-    }
-
-    Some(CallChange {
+    let is_duplicate = is_refused_or_failed(outcome) && permit.reported;
+    CallChange {
         resource: permit.resource.clone(),
         consumer: permit.consumer.clone(),
+        endpoint: CallLabels::from_permit(permit).endpoint_or_operation().clone(),
+        permit: Some(release.permit),
+        call_id: release.call_id,
         granted_at: permit.granted_at,
         // The grant has already counted the call, so subtract it again if it was never sent.
         calls: if was_sent { 0 } else { -1 },
         cost: cost_change,
         failure,
-        cause: failure.and_then(|outcome| FailureCause::of(outcome, release.answer.as_deref())),
-    })
+        result: if is_duplicate { None } else { CallEnd::of(outcome, release.answer.as_deref()) },
+    }
 }
 
 /// Whether the release has the outcome `Unknown` and a cost of 0, which means "unused" from log version 5 on. The proxy returns

@@ -200,7 +200,7 @@ fn settle_and_record(
         // Warn of limits for which calls never state an amount, such as their LLM tokens.
         uncounted::note(state, permit, release, &mut last_entry.uncounted);
     }
-    last_entry.calls.extend(released_call(state, permit, acquired_cost, release, log_version));
+    last_entry.calls.push(released_call(state, permit, acquired_cost, release, log_version));
     acquired_cost
 }
 

@@ -60,7 +60,8 @@ pub async fn time_to_skip_turn(call: &Call) {
 pub fn preliminary_request(call: &Call) -> Acquire {
     let takes_turns = call.params.labels.priority == Priority::Low
         && call.wait.skips_turn_at().is_none_or(|at| Instant::now() < at);
-    request(call).asks_again(takes_turns && call.wait.remaining() > TIME_TO_ASK_AGAIN)
+    let is_deferred = !call.wait.has_caller();
+    request(call).asks_again(is_deferred || (takes_turns && call.wait.remaining() > TIME_TO_ASK_AGAIN))
 }
 
 /// Builds the call's permit request, without sending it. The permit's slots are freed if this proxy dies (`for_call`), and a

@@ -21,7 +21,7 @@ use std::{mem, time::Duration};
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use tollgate_client::{Observation, Outcome, Permit, Release, Report, Understood};
+use tollgate_client::{Observation, Outcome, Permit, Release, Report, Understood, v1::Cause};
 use tracing::debug;
 
 use super::Ticket;
@@ -124,9 +124,14 @@ impl Ticket {
             }
         }
         let cluster_advice = report.await.ok();
-        // Stop prefetching permits, unless the failure is an ordinary client error that concerns only this call.
-        let may_be_rate_limit = cluster_advice.as_ref().is_none_or(|cluster_advice| cluster_advice.limited);
-        if observation.outcome() != Outcome::ClientError || may_be_rate_limit {
+        // Stop prefetching permits, unless the failure is an ordinary client error that concerns only this call. The cluster
+        // counts a shared permit as one call, so rare failures would otherwise look frequent.
+        let is_ordinary = cluster_advice.as_ref().is_some_and(|cluster_advice| {
+            let blames_credential =
+                cluster_advice.verdict.is_some_and(|verdict| verdict.cause() == Cause::Credential);
+            !cluster_advice.limited && !blames_credential
+        });
+        if observation.outcome() != Outcome::ClientError || !is_ordinary {
             self.instance.prefetch_pool.stop(&self.labels);
         }
         cluster_advice
