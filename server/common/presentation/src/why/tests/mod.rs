@@ -336,7 +336,7 @@ fn the_status_of_an_empty_token_bucket_shows_the_time_until_the_next_token() {
     assert_explains(
         &modified_usage(|usage| add_limit(usage, "burst", Kind::TokenBucket(bucket), empty)),
         State::Limited,
-        &["Nothing is granted, because `burst` is used up: 100 of 100. It has room again in 1s."],
+        &["Calls run at full speed, and `burst` is used up: 100 of 100. It has room again in 1s."],
     );
 }
 
