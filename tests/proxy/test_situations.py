@@ -7,6 +7,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import pytest
@@ -14,7 +15,7 @@ import pytest
 from deferring import Deferring
 from harness import PATIENCE_S, eventually
 from processes import Cluster
-from rig import ROOMY, Rig
+from rig import ONE_SLOT, ROOMY, Rig
 from upstream import window
 
 DAILY = window("daily", 100, "24h")
@@ -33,10 +34,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def ask(rig: Rig, route: str, document: Mapping[str, object] | None = None) -> Any:
+def ask(rig: Rig, route: str, document: Mapping[str, object] | None = None, token: str = "") -> Any:
     body = None if document is None else json.dumps(document).encode()
     address = rig.cluster.addresses.split(",")[0]
     request = urllib.request.Request(f"http://{address}/v1/{route}", body, {"content-type": "application/json"})
+    if token:
+        request.add_header("authorization", f"Bearer {token}")
     with urllib.request.urlopen(request, timeout=2 * PATIENCE_S) as response:
         return json.load(response)
 
@@ -195,6 +198,28 @@ def retries_repair_every_failure(rig: Rig) -> None:
     assert [proxy.call(f"/contacts/{number}").status for number in range(4)] == [200] * 4
 
 
+def retries_repair_deferred_calls(rig: Rig) -> None:
+    rig.vendor.script = lambda call: call.answer(status=503 if rig.vendor.paths().count(call.path) == 1 else 200)
+    calls = Deferring(rig, str(rig.directory / "calls.db"))
+    calls.start()
+    assert set(calls.ends(*(calls.defer(f"/contacts/{number}", "PUT") for number in range(3)))) == {"succeeded"}
+
+
+def sdk_retries_a_write(rig: Rig) -> None:
+    rig.vendor.script = lambda call: call.answer(status=500 if rig.vendor.paths().count(call.path) == 1 else 200)
+    proxy = rig.start()
+    for number in range(4):
+        tries = [proxy.call(f"/chat/{number}", "POST", b"{}", x_stainless_retry_count=count) for count in "01"]
+        assert [answer.status for answer in tries] == [500, 200]
+
+
+def worker_retries_by_itself(rig: Rig) -> None:
+    rig.cluster.define(rig.resource, ROOMY)
+    for task in range(4):
+        for status in (500, 200):
+            work(rig, "sync", {"feedback": {"status": status}, "call_id": f"task-{task}"})
+
+
 def paused_keys(rig: Rig) -> None:
     rig.cluster.define(rig.resource, KEYS + ROOMY)
     for key in ("blue", "green"):
@@ -233,6 +258,9 @@ SITUATIONS = [
     Situation("conflicts", beside_a_busy_sync("billing", 409, 410, 422, 409, 409), f"^{ROOM}.*3 with 409.*`billing`", "fail"),
     Situation("lookups", lookups_with_rare_errors, "4 of 48 recent calls failed with 500.*24 with 404", "credential"),
     Situation("repaired tries", retries_repair_every_failure, f"^{ROOM}", "fail"),
+    Situation("repaired deferred tries", retries_repair_deferred_calls, ROOM, "fail"),
+    Situation("retries of an SDK", sdk_retries_a_write, f"^{ROOM}", "fail"),
+    Situation("own retries", worker_retries_by_itself, f"^{ROOM}", "fail"),
     Situation("busy rate", busy_rate, "^Calls run at full speed, and `rate` is used up", "Nothing|fail"),
     Situation("busy slots", all_slots_work, "^Calls run at full speed, and all 1 slot", "Nothing|fail"),
     Situation("unlucky consumer", beside_a_busy_sync("billing", 500, 200, 500, 200, 200), r"`billing` .* \(2 of 5\)", "credential"),
@@ -325,6 +353,30 @@ def test_a_tenant_whose_credential_works_again_is_not_reported_as_failing(rig: R
     assert not ask(rig, f"resources/{rig.resource}/ada/why")["failing"]
 
 
+def test_a_template_names_failing_consumers_only_to_a_token_that_covers_all_its_instances(rig: Rig) -> None:
+    template = f"{rig.resource}/*"
+    rig.cluster.define(template, ROOMY)
+    work(rig, "payroll", {"feedback": {"status": 500}}, resource=f"{rig.resource}/ada/eu")
+    for name, pattern, is_named in [("all", f"{template}*", True), ("some", template, False)]:
+        token = rig.token(name, f"--resource={pattern}", "--allow=reading")
+        for route in (f"resources/{template}/why", f"overview?prefix={rig.resource}"):
+            assert eventually(partial(mentions, rig, route, token, "payroll", is_named)), (name, route)
+
+
+def mentions(rig: Rig, route: str, token: str, word: str, is_expected: bool) -> bool:
+    return (word in json.dumps(ask(rig, route, token=token))) == is_expected
+
+
+def test_a_backlog_that_waits_in_the_queue_learns_of_a_pause(rig: Rig) -> None:
+    calls = Deferring(rig, str(rig.directory / "calls.db"))
+    calls.start(ONE_SLOT)
+    ask(rig, "permits", {"resource": rig.resource, "lease": "10m"})
+    calls.defer(tollgate_consumer="nightly")
+    assert eventually(lambda: ask(rig, f"resources/{rig.resource}/usage")["waiting"] == 1)
+    rig.cluster.command("resource", "pause", rig.resource, "--for", "1h")
+    assert eventually(lambda: "paused" in json.dumps(list(calls.backlog("nightly").values())).lower())
+
+
 def test_a_full_limit_raises_an_alert_only_once_it_denies_a_direct_call(rig: Rig) -> None:
     backfill_fills_an_hourly_limit(rig)
 
@@ -340,4 +392,7 @@ def test_a_full_limit_raises_an_alert_only_once_it_denies_a_direct_call(rig: Rig
 
     with pytest.raises(urllib.error.HTTPError, match="429"):
         work(rig, "live")
+    # Another consumer's wait does not undo that denial.
+    rig.threads.submit(work, rig, "report", max_wait="59m")
+    time.sleep(2)
     assert eventually(lambda: any("`hourly` is used up, and calls are denied" in detail for detail in alerts())), alerts()

@@ -99,12 +99,14 @@ groups:
           runbook: "docs/operating/runbook.md: Disk full"
 
       # The cause is an HTTP status, `timeout`, or `no_status` as for a refused connection. The second half is for rare calls.
+      # The last line leaves out tries that a retry has repaired.
       - alert: TollgateCallsFail
         expr: >
-          (sum by (job, resource, cause) (increase(tollgate_vendor_failures_total[30s])) >= 3)
+          ((sum by (job, resource, cause) (increase(tollgate_vendor_failures_total[30s])) >= 3)
           / on (job, resource) group_left sum by (job, resource) (increase(tollgate_grants_total[30s])) > 0.25
           or (sum by (job, resource, cause) (increase(tollgate_vendor_failures_total[5m])) >= 3)
-          / on (job, resource) group_left sum by (job, resource) (increase(tollgate_grants_total[5m])) > 0.9
+          / on (job, resource) group_left sum by (job, resource) (increase(tollgate_grants_total[5m])) > 0.9)
+          and on (job, resource) tollgate_failure_ratio > 0.25
         for: 10s
         labels: { severity: critical }
         annotations:
@@ -124,13 +126,16 @@ groups:
           summary: "{{ $labels.job }}: the vendor of {{ $labels.resource }} fails, and its circuit stays open"
           runbook: "docs/guides/troubleshooting.md: Nothing is granted. Why?"
 
-      # Requests are denied, none is granted, and no limit will have room within a minute.
+      # Requests are denied, none is granted, and no limit will have room within a minute. Deferred calls do not count.
       - alert: TollgateNothingIsGranted
         expr: >
           sum by (job, resource, reason, limit) (rate(tollgate_denials_total{reason!="circuit_open"}[30s])) > 0
           and on (job, resource) (
             tollgate_stopped or tollgate_instances_stopped or tollgate_refused_calls_wait_seconds > 60
-            or (tollgate_limit_full_in_seconds > 60 and tollgate_limit_used >= tollgate_limit_amount)
+            or (
+              tollgate_limit_full_in_seconds > 60 and tollgate_limit_used >= tollgate_limit_amount
+              and on (job, resource) tollgate_denies_direct_calls
+            )
           )
           unless on (job, resource) sum by (job, resource) (rate(tollgate_grants_total[30s])) > 0
         for: 5s

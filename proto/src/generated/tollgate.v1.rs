@@ -3093,7 +3093,7 @@ pub struct GetResourceUsageResponse {
     /// The limit that the vendor's standard headers, such as `RateLimit-Limit`, have last stated within about 5 minutes.
     #[prost(message, optional, tag = "17")]
     pub advertised_limit: ::core::option::Option<AdvertisedLimit>,
-    /// All calls of the last 5 minutes. For a template, those of its instances.
+    /// All calls of the last 5 minutes. For a template, those of its instances, if the token covers them all.
     #[prost(message, optional, tag = "18")]
     pub results: ::core::option::Option<CallResults>,
     /// The consumers and endpoints among them that have errors: the first 32, starting with the most failed calls.

@@ -12,11 +12,10 @@ mod fullest;
 mod queues;
 mod templates;
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, registry::Unit};
-use tollgate_limiter::{Label, Nanos, PaceStatus, Resource, ResourceFigures, ResourceName};
+use tollgate_limiter::{FailureRate, Label, Nanos, PaceStatus, Resource, ResourceFigures, ResourceName};
 use tollgate_replica::{call::ProxyReport, handle::ReplicaHandle, replica::Figures};
 
 use self::{
@@ -54,6 +53,7 @@ impl Collector for Gauges {
 /// Writes all gauges. `figures` is the copy of the replica's state.
 fn encode(encoder: &mut DescriptorEncoder, figures: Figures) -> fmt::Result {
     let (gauges, templates) = collect_resources(&figures);
+    encode_failures(encoder, &figures)?;
     let Figures { resources, waiting, proxies, .. } = figures;
     let waiting = merge_instance_queues(waiting, &resources);
     // Drop the snapshot early. It is copy-on-write, so the replica must clone the data that it changes while the snapshot exists.
@@ -74,7 +74,7 @@ fn encode(encoder: &mut DescriptorEncoder, figures: Figures) -> fmt::Result {
 /// Collects the figures of all resources. Instances have no gauges of their own, and are merged into their templates.
 fn collect_resources(figures: &Figures) -> (ResourceGauges, Templates) {
     let Figures { resources, tally, proxies, now, .. } = figures;
-    let failing: BTreeSet<_> = tally.with_failed_calls(*now).collect();
+    let failing: BTreeSet<_> = tally.with_failed_calls(*now).map(|(name, _)| name).collect();
     let upstreams = proxies.iter().flat_map(|report| &report.upstreams);
     let upstreams_with_failures: Vec<_> =
         upstreams.filter(|upstream| upstream.failing_tenant_count > 0).collect();
@@ -180,6 +180,27 @@ fn encode_paced(encoder: &mut DescriptorEncoder, paced: &[PacedKey]) -> fmt::Res
     gauge(encoder, "pace_ratio", help, None, ratios)?;
     let help = "Estimate of the rate that the vendor accepts, after it has refused calls; present only while a key is slowed down";
     gauge(encoder, "pace_accepted_per_second", help, None, accepted_rates)
+}
+
+/// Writes the gauges that say whether callers fail, for resources and templates.
+fn encode_failures(encoder: &mut DescriptorEncoder, figures: &Figures) -> fmt::Result {
+    let ratio = |rate: FailureRate| rate.failed as f64 / rate.calls.max(rate.failed).max(1) as f64;
+    let mut ratios = Vec::new();
+    for (name, counts) in figures.tally.with_failed_calls(figures.now) {
+        let has_own_series = figures.resources.series_name(name) == name;
+        if has_own_series && ratios.len() < SERIES_MAX {
+            ratios.push((
+                [("resource", name.as_str())],
+                ratio(counts.half_minute).max(ratio(counts.five_minutes)),
+            ));
+        }
+    }
+    let help = "Share of the calls whose last try has failed, in the last minute or the last 5 minutes, whichever is higher; present only while there are such calls";
+    gauge(encoder, "failure_ratio", help, None, ratios)?;
+
+    let help = "1 if a full limit has denied a direct call since the resource's last grant, within about 5 minutes; only on the leader";
+    let denying = figures.denying.iter().map(|name| ([("resource", name.as_str())], 1));
+    gauge(encoder, "denies_direct_calls", help, None, denying)
 }
 
 fn encode_proxies(encoder: &mut DescriptorEncoder, proxies: &[ProxyReport]) -> fmt::Result {

@@ -137,7 +137,10 @@ impl Machine {
             self.history
                 .record_calls(now, self.limiter.call_changes(), |name| self.limiter.series_name(name));
             self.history.record_queues(now, &entry.queues);
-            self.tally.record(now, self.limiter.call_changes(), |name| self.limiter.has_resource(name));
+            self.tally.sweep(now, |name| self.limiter.has_resource(name));
+            for change in self.limiter.call_changes() {
+                self.tally.record(now, change, self.limiter.series_name(&change.resource));
+            }
         }
         for registration in &entry.registrations {
             registered.push(self.register(registration));

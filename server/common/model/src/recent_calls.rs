@@ -6,9 +6,6 @@ use minicbor::{Decode, Encode};
 
 use super::{CallError, FailureCause, Label};
 
-/// The sum over a template's instances lists at most this many groups, apart from as many again that have errors.
-const GROUPS_MAX: usize = 256;
-
 /// The recent calls of a resource, or of a template's instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RecentCalls {
@@ -69,19 +66,11 @@ pub struct FailureRate {
 }
 
 impl RecentCalls {
-    /// Adds calls to a group, without changing the total.
-    pub fn add_group(&mut self, group: &CallGroup, counts: &CallCounts) {
-        let groups_max = if counts.errors.is_empty() { GROUPS_MAX } else { 2 * GROUPS_MAX };
-        if self.groups.len() < groups_max || self.groups.contains_key(group) {
-            self.groups.entry(group.clone()).or_default().add(counts);
-        }
-    }
-
     /// Adds the calls of another resource.
     pub fn add(&mut self, other: &RecentCalls) {
         self.total.add(&other.total);
         for (group, counts) in &other.groups {
-            self.add_group(group, counts);
+            self.groups.entry(group.clone()).or_default().add(counts);
         }
     }
 }

@@ -84,8 +84,7 @@ reasons! {
     TokenRequestRejected = "TOKEN_REQUEST_REJECTED",
     TokenEndpointDown = "TOKEN_ENDPOINT_DOWN",
 
-    // A report has these causes although no call fails.
-    CallsWait = "CALLS_WAIT",
+    // A report has this cause although no call fails.
     RefreshesHeld = "REFRESHES_HELD",
 }
 
@@ -133,8 +132,6 @@ impl Reason {
             | Reason::WrongState => return None,
             // An operator wants these refusals. The cluster itself reports a pause.
             Reason::BudgetReached | Reason::Paused | Reason::ShuttingDown => return None,
-            // A wait is normal until the call is refused or its caller gives up.
-            Reason::CallsWait => return None,
             Reason::Unauthenticated | Reason::NotPermitted | Reason::TokenRejected => (
                 Impact::CallsFail,
                 "The proxy rejects its callers' Tollgate tokens. Check that they are valid, and cover the \

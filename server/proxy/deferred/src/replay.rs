@@ -178,7 +178,11 @@ impl Replayer {
         let performed = if attempt.may_have_been_performed { Performed::Unknown } else { Performed::No };
         let cause =
             if attempt.tries > 0 || line.has_failed(self.call.id) { Cause::Vendor } else { Cause::None };
-        let trace = if line.has_unanswered_attempt(self.call.id) { Trace::Slots } else { Trace::None };
+        let trace = match cause {
+            _ if line.has_unanswered_attempt(self.call.id) => Trace::Slots,
+            Cause::Vendor => Trace::CallId,
+            _ => Trace::None,
+        };
         call.history.push(FailedAttempt::new(Verdict::new(performed, cause), trace));
     }
 

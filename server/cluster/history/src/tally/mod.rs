@@ -2,19 +2,20 @@
 //! read it to say whether calls fail.
 //!
 //! A call counts when its permit is granted, because a worker need not report a success. It counts with the result of its last
-//! try: a retry, or a later response for the same permit, takes the place of a failed try.
+//! try: a retry, or a later response for the same permit, takes the place of a failed try. An instance's call also counts under
+//! the name of its template.
 
 mod recent_steps;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound::{Included, Unbounded},
     sync::Arc,
 };
 
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 use tollgate_limiter::{
-    CallChange, CallEnd, CallError, CallGroup, CallId, ClusterTime, PermitId, RecentCalls, ResourceName,
+    CallChange, CallCounts, CallEnd, CallError, CallGroup, CallId, ClusterTime, Label, PermitId, RecentCalls,
+    ResourceName,
 };
 
 use self::recent_steps::{RecentSteps, step_at};
@@ -29,7 +30,7 @@ const ENDPOINTS_MAX: usize = 48;
 /// The most failed tries that can still be replaced. The oldest then counts as a failed call.
 const FAILED_TRIES_MAX: usize = 4_096;
 
-/// The tally. Cloning is cheap: the copies share the resources that neither has changed since.
+/// The tally. Its copies share the counts of the resources that neither has changed since.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct Tally {
     #[n(0)]
@@ -66,7 +67,7 @@ struct FailedTry {
     #[n(0)]
     resource: ResourceName,
     #[n(1)]
-    group: Option<CallGroup>,
+    group: CallGroup,
     #[n(2)]
     granted_at: ClusterTime,
     #[n(3)]
@@ -75,6 +76,8 @@ struct FailedTry {
     error: CallError,
     #[n(5)]
     call_id: Option<CallId>,
+    #[n(6)]
+    template: Option<ResourceName>,
 }
 
 impl Tally {
@@ -83,86 +86,98 @@ impl Tally {
         self.resources.is_empty()
     }
 
-    /// Counts the changes of one log entry. Now and then, it forgets old calls, and the resources that no longer exist.
-    pub fn record(
-        &mut self,
-        now: ClusterTime,
-        changes: &[CallChange],
-        exists: impl Fn(&ResourceName) -> bool,
-    ) {
-        if self.swept_in_step != step_at(now) {
-            self.swept_in_step = step_at(now);
-            self.sweep(now, exists);
+    /// Forgets old calls, and the resources that no longer exist. It does so at most every 30 s.
+    pub fn sweep(&mut self, now: ClusterTime, exists: impl Fn(&ResourceName) -> bool) {
+        if self.swept_in_step == step_at(now) {
+            return;
         }
-        for change in changes {
-            if change.calls > 0 {
-                self.withdraw_try_before(change);
+        self.swept_in_step = step_at(now);
+        self.resources.retain(|name, Shared(tally)| {
+            if tally.groups.iter().any(|(_, steps)| !steps.is_needed(now)) {
+                Arc::make_mut(tally).groups.retain(|(_, steps)| steps.is_needed(now));
             }
-            let result = change.result.filter(|result| self.make_room_for(*result, change));
-            if change.calls != 0 || result.is_some() {
-                self.count(change, result, now);
+            (tally.total.is_needed(now) || !tally.groups.is_empty()) && exists(name)
+        });
+        self.groups = self.resources.values().map(|tally| tally.0.groups.len()).sum();
+    }
+
+    /// Counts a change of a log entry. `series_name` is the resource's own name, or its template's.
+    pub fn record(&mut self, now: ClusterTime, change: &CallChange, series_name: &ResourceName) {
+        let mut result = change.result;
+        if let Some(permit) = change.permit.filter(|permit| self.failed_tries.contains_key(permit)) {
+            result = result.filter(|result| result.has_response);
+            if result.is_some() {
+                self.withdraw(permit, 0);
             }
+        }
+        // A retry names its call in its request, or when it succeeds. A failure with a known id may be an identical call.
+        if change.calls > 0 {
+            self.withdraw_earlier_tries(change, 1);
+        } else if result.is_some_and(|result| result.error.is_none()) {
+            self.withdraw_earlier_tries(change, usize::MAX);
+        }
+        if change.calls == 0 && result.is_none() {
+            return;
+        }
+
+        self.results += u64::from(result.is_some());
+        let template = (*series_name != change.resource).then_some(series_name);
+        for name in template.into_iter().chain([&change.resource]) {
+            self.count(name, change, result, now);
+        }
+        if let (Some(permit), Some(error)) = (change.permit, result.and_then(|result| result.error)) {
+            let failed = FailedTry {
+                resource: change.resource.clone(),
+                template: template.cloned(),
+                group: CallGroup { consumer: change.consumer.clone(), endpoint: change.endpoint.clone() },
+                granted_at: change.granted_at,
+                failed_at: now,
+                error,
+                call_id: change.call_id,
+            };
+            self.remember_try(permit, failed);
         }
     }
 
     /// The recent calls of a resource. For a template, those of all its instances.
     pub fn recent_calls(&self, name: &ResourceName, now: ClusterTime) -> RecentCalls {
-        // The names of a template's instances follow its own name without the `*`.
-        let prefix = name.as_str().trim_end_matches('*');
-        let candidates = self.resources.range::<str, _>((Included(prefix), Unbounded));
-        let is_included = |other: &ResourceName| other == name || name.is_template_for(other);
-        let mut recent = RecentCalls::default();
-        for (other, Shared(tally)) in candidates.take_while(|(other, _)| other.as_str().starts_with(prefix)) {
-            if is_included(other) {
-                recent.total.add(&tally.total.counts(now));
-                for (group, steps) in &tally.groups {
-                    recent.add_group(group, &steps.counts(now));
-                }
-            }
-            if !name.is_template() {
-                break;
-            }
-        }
-        recent
+        let Some(Shared(tally)) = self.resources.get(name) else { return RecentCalls::default() };
+        let groups = tally.groups.iter().map(|(group, steps)| (group.clone(), steps.counts(now)));
+        RecentCalls { total: tally.total.counts(now), groups: groups.collect() }
     }
 
-    /// The resources and instances that have had a failed call in the last five minutes.
-    pub fn with_failed_calls(&self, now: ClusterTime) -> impl Iterator<Item = &ResourceName> {
+    /// The resources, templates and instances that have had a failed call in the last five minutes, with their totals.
+    pub fn with_failed_calls(&self, now: ClusterTime) -> impl Iterator<Item = (&ResourceName, CallCounts)> {
         let failing = self.resources.iter().filter(move |(_, tally)| tally.0.total.has_failed_lately(now));
-        failing.map(|(name, _)| name)
+        failing.map(move |(name, tally)| (name, tally.0.total.counts(now)))
     }
 
-    /// If the grant is for a retry, removes the failed try before it, with its call.
-    fn withdraw_try_before(&mut self, grant: &CallChange) {
-        let Some(id) = grant.call_id else { return };
+    /// Removes up to `count` failed tries that have the change's call id, with their grants.
+    fn withdraw_earlier_tries(&mut self, change: &CallChange, count: usize) {
+        let Some(id) = change.call_id else { return };
+        let permits =
+            self.by_call_id.range((id, PermitId(0))..=(id, PermitId(u64::MAX))).map(|(_, permit)| *permit);
         // Calls to several resources can have the same id.
-        let mut permits = self.by_call_id.range((id, PermitId(0))..=(id, PermitId(u64::MAX)));
-        let earlier = permits.find(|(_, permit)| self.failed_tries[permit].resource == grant.resource);
-        if let Some(&(_, permit)) = earlier {
+        let earlier = permits.filter(|permit| self.failed_tries[permit].resource == change.resource);
+        for permit in Vec::from_iter(earlier.take(count)) {
             self.withdraw(permit, 1);
         }
-    }
-
-    /// Removes the permit's earlier result, if the new result replaces it. Returns whether the new result counts.
-    fn make_room_for(&mut self, result: CallEnd, change: &CallChange) -> bool {
-        let Some(permit) = change.permit.filter(|permit| self.failed_tries.contains_key(permit)) else {
-            return true;
-        };
-        if result.has_response {
-            self.withdraw(permit, 0);
-        }
-        result.has_response
     }
 
     /// Removes the error of a failed try from the counts, and this number of calls.
     fn withdraw(&mut self, permit: PermitId, calls: i64) {
         let Some(failed) = self.forget_try(permit) else { return };
-        let Some(Shared(tally)) = self.resources.get_mut(&failed.resource) else { return };
-        let ResourceTally { total, groups } = Arc::make_mut(tally);
-        let group = groups.iter_mut().find(|(group, _)| Some(group) == failed.group.as_ref());
-        for steps in [Some(total), group.map(|(_, steps)| steps)].into_iter().flatten() {
-            steps.add_calls(failed.granted_at, -calls);
-            steps.remove_error(failed.failed_at, failed.error);
+        for name in failed.template.iter().chain([&failed.resource]) {
+            let Some(Shared(tally)) = self.resources.get_mut(name) else { continue };
+            let tally = Arc::make_mut(tally);
+            let CallGroup { consumer, endpoint } = &failed.group;
+            let group = tally
+                .find_group(consumer, endpoint)
+                .or_else(|| tally.find_group(consumer, &Label::default()));
+            for steps in tally.total_and_group(group) {
+                steps.add_calls(failed.granted_at, -calls);
+                steps.remove_error(failed.failed_at, failed.error);
+            }
         }
     }
 
@@ -174,34 +189,20 @@ impl Tally {
         Some(failed)
     }
 
-    fn count(&mut self, change: &CallChange, result: Option<CallEnd>, now: ClusterTime) {
+    fn count(&mut self, name: &ResourceName, change: &CallChange, result: Option<CallEnd>, now: ClusterTime) {
         let has_room = self.resources.len() < RESOURCES_MAX;
-        let Shared(tally) = match self.resources.get_mut(&change.resource) {
+        let Shared(tally) = match self.resources.get_mut(name) {
             Some(tally) => tally,
-            None if has_room => self.resources.entry(change.resource.clone()).or_default(),
+            None if has_room => self.resources.entry(name.clone()).or_default(),
             None => return,
         };
         let tally = Arc::make_mut(tally);
-        let group = tally.find_or_add_group(change, &mut self.groups).map(|index| &mut tally.groups[index]);
-        let error = result.and_then(|result| result.error);
-        let failed_try = error.map(|error| FailedTry {
-            resource: change.resource.clone(),
-            group: group.as_ref().map(|(group, _)| group.clone()),
-            granted_at: change.granted_at,
-            failed_at: now,
-            error,
-            call_id: change.call_id,
-        });
-
-        self.results += u64::from(result.is_some());
-        for steps in [Some(&mut tally.total), group.map(|(_, steps)| steps)].into_iter().flatten() {
+        let group = tally.find_or_add_group(change, &mut self.groups, now);
+        for steps in tally.total_and_group(group) {
             steps.add_calls(change.granted_at, change.calls);
-            if result.is_some() {
-                steps.add_result(now, self.results, error);
+            if let Some(result) = result {
+                steps.add_result(now, self.results, result.error);
             }
-        }
-        if let (Some(permit), Some(failed_try)) = (change.permit, failed_try) {
-            self.remember_try(permit, failed_try);
         }
     }
 
@@ -214,36 +215,43 @@ impl Tally {
             self.forget_try(oldest);
         }
     }
-
-    fn sweep(&mut self, now: ClusterTime, exists: impl Fn(&ResourceName) -> bool) {
-        self.resources.retain(|name, Shared(tally)| {
-            if tally.groups.iter().any(|(_, steps)| !steps.is_needed(now)) {
-                Arc::make_mut(tally).groups.retain(|(_, steps)| steps.is_needed(now));
-            }
-            (tally.total.is_needed(now) || !tally.groups.is_empty()) && exists(name)
-        });
-        self.groups = self.resources.values().map(|tally| tally.0.groups.len()).sum();
-    }
 }
 
 impl ResourceTally {
+    fn total_and_group(&mut self, group: Option<usize>) -> impl Iterator<Item = &mut RecentSteps> {
+        let group = group.map(|index| &mut self.groups[index].1);
+        group.into_iter().chain([&mut self.total])
+    }
+
+    fn find_group(&self, consumer: &Label, endpoint: &Label) -> Option<usize> {
+        self.groups.iter().position(|(group, _)| group.endpoint == *endpoint && group.consumer == *consumer)
+    }
+
     /// The index of the call's group, if there is room for it. `all_groups` counts the groups of all resources.
-    fn find_or_add_group(&mut self, change: &CallChange, all_groups: &mut usize) -> Option<usize> {
-        let other_endpoints = Default::default();
+    fn find_or_add_group(
+        &mut self,
+        change: &CallChange,
+        all_groups: &mut usize,
+        now: ClusterTime,
+    ) -> Option<usize> {
+        let other_endpoints = Label::default();
         for (endpoint, groups_max) in
             [(&change.endpoint, ENDPOINTS_MAX), (&other_endpoints, 2 * ENDPOINTS_MAX)]
         {
-            let is_its_group =
-                |group: &CallGroup| group.endpoint == *endpoint && group.consumer == change.consumer;
-            if let Some(index) = self.groups.iter().position(|(group, _)| is_its_group(group)) {
+            if let Some(index) = self.find_group(&change.consumer, endpoint) {
                 return Some(index);
             }
-            if self.groups.len() < groups_max && *all_groups < GROUPS_MAX {
-                let group = CallGroup { consumer: change.consumer.clone(), endpoint: endpoint.clone() };
-                self.groups.push((group, RecentSteps::default()));
+            let has_room = self.groups.len() < groups_max && *all_groups < GROUPS_MAX;
+            if has_room {
                 *all_groups += 1;
-                return Some(self.groups.len() - 1);
+            } else if let Some(idle) = self.groups.iter().position(|(_, steps)| steps.is_idle(now)) {
+                self.groups.remove(idle);
+            } else {
+                continue;
             }
+            let group = CallGroup { consumer: change.consumer.clone(), endpoint: endpoint.clone() };
+            self.groups.push((group, RecentSteps::default()));
+            return Some(self.groups.len() - 1);
         }
         None
     }

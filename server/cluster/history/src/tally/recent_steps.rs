@@ -84,6 +84,11 @@ impl RecentSteps {
         self.steps.iter().any(|step| step.is_within(STEPS, now) && step.failed() > 0)
     }
 
+    /// Whether there was no call in the last five minutes.
+    pub fn is_idle(&self, now: ClusterTime) -> bool {
+        !self.steps.last().is_some_and(|step| step.is_within(STEPS, now))
+    }
+
     pub fn is_needed(&self, now: ClusterTime) -> bool {
         let kept_for = if self.ends_in_failure() { STEPS_AFTER_FAILURE } else { STEPS };
         self.steps.last().is_some_and(|step| step.is_within(kept_for, now))

@@ -22,7 +22,12 @@ struct Calls {
 
 impl Calls {
     fn record(&mut self, change: CallChange) {
-        self.tally.record(at_second(self.second), &[change], |name| name.as_str() != "deleted");
+        let now = at_second(self.second);
+        let template = ResourceName::or_template("crm/*").unwrap();
+        let series_name =
+            if template.is_template_for(&change.resource) { &template } else { &change.resource };
+        self.tally.sweep(now, |name| name.as_str() != "deleted");
+        self.tally.record(now, &change, series_name);
     }
 
     /// Grants a permit, and returns the change that ends its call with a success.
@@ -50,7 +55,7 @@ impl Calls {
 
     fn call(&mut self, resource: &str, consumer: &str, endpoint: &str, error: Option<CallError>) {
         let call = self.grant(resource, consumer, endpoint, None);
-        self.end(&call, error, true);
+        self.end(&CallChange { call_id: error.and(call.call_id), ..call }, error, true);
     }
 
     fn recent(&self, name: &str) -> RecentCalls {
@@ -80,6 +85,28 @@ fn a_call_counts_once_with_the_result_of_its_last_try() {
         assert_eq!(recent.total.five_minutes, failed_of(failed, 1));
         assert_eq!(Vec::from_iter(recent.groups.into_values()), [recent.total]);
     }
+}
+
+#[test]
+fn a_success_that_names_its_call_repairs_the_earlier_tries_also_for_the_template() {
+    let mut calls = Calls::default();
+    for result in [OUTAGE, OUTAGE, SERVED] {
+        let call = calls.grant("crm/a", "", "", None);
+        calls.end(&call, result, true);
+    }
+    assert_eq!(calls.recent("crm/a").total.five_minutes, failed_of(0, 1));
+    assert_eq!(calls.recent("crm/*"), calls.recent("crm/a"));
+}
+
+#[test]
+fn old_failures_make_room_for_a_new_consumer() {
+    let mut calls = Calls::default();
+    for number in 0..200 {
+        calls.call("crm", &format!("job-{number}"), "", OUTAGE);
+    }
+    calls.second = 600;
+    calls.call("crm", "billing", "POST /invoices", REJECTED);
+    assert!(calls.recent("crm").groups.keys().any(|group| group.endpoint.as_str() == "POST /invoices"));
 }
 
 #[test]

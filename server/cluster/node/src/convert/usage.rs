@@ -13,7 +13,6 @@ use tollgate_limiter::{
 };
 use tollgate_presentation::{
     overview::{GONE, STRANDED, TENANTS_FAIL},
-    reason::Reason,
     text::{duration::human, thousands},
 };
 use tollgate_proto::v1;
@@ -86,6 +85,12 @@ pub fn figures(usage: ResourceUsage, troubles: Troubles) -> v1::GetResourceUsage
     }
 }
 
+/// Removes the results of a template's calls, for a token that does not cover all its instances.
+pub fn hide_results(usage: &mut v1::GetResourceUsageResponse) {
+    usage.results = None;
+    usage.results_with_errors.clear();
+}
+
 fn results(counts: &CallCounts) -> v1::CallResults {
     v1::CallResults {
         calls: counts.five_minutes.calls.max(counts.errors.values().sum()),
@@ -151,7 +156,7 @@ fn upstream_problems(report: &ProxyReport, upstream: &ProxyUpstream) -> Vec<v1::
     // `problem` and `cause` are both problem codes. An upstream that serves many tenants through a template counts as healthy
     // even if many calls fail. It then leaves `problem` empty, and sets only `cause`.
     let code = if upstream.problem.is_empty() { &upstream.cause } else { &upstream.problem };
-    if !code.is_empty() && upstream.cause != Reason::CallsWait.code() {
+    if !code.is_empty() {
         problems.push(v1::ProxyProblem {
             address: report.address.clone(),
             problem: code.clone(),

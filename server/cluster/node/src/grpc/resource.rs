@@ -22,7 +22,7 @@ use super::{
     rpc::{finish_rpc, timeout},
 };
 use crate::{
-    bearer::as_node,
+    bearer::{self, as_node},
     convert::{availability, decision, resource, usage},
     node::Node,
     status::Failure,
@@ -295,12 +295,22 @@ impl Resources {
         let query = usage::query(&request)?;
         match self.node.router.call(Call::Query(query), timeout).await? {
             // `figures` come from the limiter. `troubles` are the failures, waits and proxy reports that the leader has seen.
-            Reply::Usage(figures, troubles) => Ok(usage::figures(
-                *figures.ok_or_else(|| not_found(&request.name))?,
-                *troubles.unwrap_or_default(),
-            )),
+            Reply::Usage(figures, troubles) => {
+                let figures = *figures.ok_or_else(|| not_found(&request.name))?;
+                let name = figures.stored.resource.name.clone();
+                let mut response = usage::figures(figures, *troubles.unwrap_or_default());
+                if name.is_template() && !self.caller_covers_all_instances(&name) {
+                    usage::hide_results(&mut response);
+                }
+                Ok(response)
+            }
             other => Err(Failure::mismatch(&other)),
         }
+    }
+
+    fn caller_covers_all_instances(&self, template: &ResourceName) -> bool {
+        let Some(id) = bearer::token() else { return true };
+        self.node.status.borrow().tokens.get(id).is_some_and(|token| token.covers_whole(template))
     }
 
     /// Applies a command to the resource `name`, and names that resource in an error.

@@ -113,7 +113,7 @@ pub fn select(
         _ => None,
     };
     GetOverviewResponse {
-        resources: page.iter().map(|row| row.build(snapshot)).collect(),
+        resources: page.iter().map(|row| row.build(snapshot, token)).collect(),
         next_page_token,
         totals: Some(totals),
         proxies: proxies::select(&snapshot.proxies, &selection.prefix, selection.template.as_ref(), token),
@@ -172,9 +172,9 @@ impl<'a> Row<'a> {
     }
 
     /// Builds the full row. `summarise` returns `None` unless the entry is a template.
-    fn build(&self, snapshot: &OverviewSnapshot) -> ResourceOverview {
+    fn build(&self, snapshot: &OverviewSnapshot, token: Option<&Token>) -> ResourceOverview {
         match summarise(snapshot, &self.entry.name, &self.instances) {
-            Some(instances) => snapshot.template_row(&self.entry.name, instances),
+            Some(instances) => snapshot.template_row(&self.entry.name, instances, token),
             None => snapshot.row(self.entry),
         }
     }

@@ -14,7 +14,7 @@ use std::{
 
 use tollgate_definitions::message::duration;
 use tollgate_history::{QuotaUsers, Tally};
-use tollgate_limiter::{ClusterTime, RecentCalls, ResourceFigures, ResourceName, ResourcesCopy};
+use tollgate_limiter::{ClusterTime, RecentCalls, ResourceFigures, ResourceName, ResourcesCopy, Token};
 use tollgate_presentation::{
     alerts::{FullLimit, Quota},
     health::STORAGE_FULL,
@@ -120,7 +120,7 @@ impl OverviewSnapshot {
             resources: figures.resources,
             queues: queues.into_iter().map(|queue| (queue.resource.clone(), queue)).collect(),
             in_trouble: resources_in_trouble(&proxies)
-                .chain(figures.tally.with_failed_calls(figures.now))
+                .chain(figures.tally.with_failed_calls(figures.now).map(|(name, _)| name))
                 .cloned()
                 .collect(),
             tally: figures.tally,
@@ -150,8 +150,17 @@ impl OverviewSnapshot {
 
     /// Builds a template's row. The row is not cached, because it summarises the instances that the caller's access token may
     /// see.
-    pub fn template_row(&self, name: &ResourceName, instances: InstancesOverview) -> ResourceOverview {
-        template_row(name.as_str(), &self.source.usage(name), instances)
+    pub fn template_row(
+        &self,
+        name: &ResourceName,
+        instances: InstancesOverview,
+        token: Option<&Token>,
+    ) -> ResourceOverview {
+        let mut usage = self.source.usage(name);
+        if token.is_some_and(|token| !token.covers_whole(name)) {
+            usage::hide_results(&mut usage);
+        }
+        template_row(name.as_str(), &usage, instances)
     }
 
     pub fn is_storage_full(&self) -> bool {
@@ -186,8 +195,8 @@ impl RowSource {
     fn failing_idle_instances(&self) -> impl Iterator<Item = ResourceEntry> {
         self.tally
             .with_failed_calls(self.now)
-            .filter(|name| !self.tally.recent_calls(name, self.now).total.is_served_since_failure())
-            .filter_map(|name| self.resources.figures_of_removed_instance(name))
+            .filter(|(name, counts)| !name.is_template() && !counts.is_served_since_failure())
+            .filter_map(|(name, _)| self.resources.figures_of_removed_instance(name))
             .map(|figures| self.entry(figures))
     }
 

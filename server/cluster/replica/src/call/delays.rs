@@ -24,12 +24,6 @@ pub struct Delays {
     /// The limit that the vendor's headers have last stated.
     #[n(4)]
     pub advertised_limit: Option<AdvertisedLimit>,
-    /// The requests that a limit has denied at once since the last grant, except those that will ask again.
-    #[cbor(n(5), default)]
-    pub turned_away: u64,
-    /// Whether a limit has denied such a request at the end of its wait.
-    #[cbor(n(6), default)]
-    pub has_timed_out: bool,
 }
 
 /// The sum and the maximum of some durations.
@@ -58,6 +52,9 @@ pub struct Blocked {
     /// The requests that were denied recently.
     #[n(3)]
     pub denied: u64,
+    /// How many requests have gone without a permit since the resource's last grant, because a limit is full.
+    #[cbor(n(4), default)]
+    pub turned_away: u64,
 }
 
 /// The obstacle that blocks a request.
@@ -84,7 +81,7 @@ pub enum Blocker {
 impl Delays {
     /// Whether callers have gone without a permit since the last grant, because a limit is full.
     pub fn denies_direct_calls(&self) -> bool {
-        self.turned_away > 0 || self.has_timed_out
+        self.blocked.iter().any(|blocked| blocked.turned_away > 0)
     }
 
     /// Adds the wait times and call durations of `other`, but not its blocked requests. Used to sum up the resources that were
@@ -99,8 +96,6 @@ impl Delays {
     pub fn merge(&mut self, other: &Delays) {
         self.advertised_limit = self.advertised_limit.or(other.advertised_limit);
         self.merge_times(other);
-        self.turned_away += other.turned_away;
-        self.has_timed_out |= other.has_timed_out;
         for blocked in &other.blocked {
             self.add(blocked.clone());
         }
@@ -113,6 +108,7 @@ impl Delays {
         {
             known.waiting += new.waiting;
             known.denied += new.denied;
+            known.turned_away += new.turned_away;
         } else if self.blocked.len() < BLOCKED_MAX {
             self.blocked.push(new);
         }

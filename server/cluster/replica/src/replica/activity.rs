@@ -41,7 +41,13 @@ impl<C> Replica<C> {
         let mut delays = Delays::default();
         let Some(leadership) = &self.leadership else { return delays };
         for (consumer, obstacle, waiting) in leadership.waiters.queue.blocked(name) {
-            delays.add(Blocked { consumer: consumer.clone(), by: obstacle.into(), waiting, denied: 0 });
+            delays.add(Blocked {
+                consumer: consumer.clone(),
+                by: obstacle.into(),
+                waiting,
+                denied: 0,
+                turned_away: 0,
+            });
         }
         delays
     }

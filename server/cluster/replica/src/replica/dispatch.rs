@@ -106,8 +106,9 @@ impl<C> Replica<C> {
                     leadership.waiters.open.track_outside_queue(open.number, team);
                     if let Command::Acquire(acquire) = &command
                         && !wait.asks_again
+                        && !open.is_retry
                     {
-                        self.delays.record_readiness_to_wait(&acquire.resource);
+                        self.delays.record_readiness_to_wait(acquire);
                     }
                 }
                 let worker = session.map(|session| Worker { team, session });

@@ -1,5 +1,7 @@
 //! The events that a replica reports to monitoring, and the statistics that monitoring reads from it.
 
+use std::collections::BTreeSet;
+
 use tollgate_history::{QuotaUsers, Tally};
 use tollgate_limiter::{ClusterTime, ResourceName, ResourcesCopy};
 use tollgate_queue::{QueueTime, WaitingByPriority};
@@ -17,6 +19,8 @@ pub struct Figures {
     pub waiting: Vec<(ResourceName, WaitingByPriority)>,
     /// How the recent calls have ended.
     pub tally: Tally,
+    /// The resources and templates at which a full limit denies direct calls. Empty unless this node is the leader.
+    pub denying: BTreeSet<ResourceName>,
     /// The consumers' use of quotas.
     pub quota_users: QuotaUsers,
     /// When the copy was taken.
@@ -32,10 +36,15 @@ impl<C> Replica<C> {
         let queue_time = QueueTime { monotonic: now.monotonic, stamp };
         let queues =
             self.leadership.iter().flat_map(|leadership| leadership.waiters.queue.by_priority(queue_time));
+        let denying = self
+            .delays
+            .iter()
+            .filter(|(_, delays)| self.leadership.is_some() && delays.denies_direct_calls());
         Figures {
             resources: self.machine.limiter().copy_resources(stamp),
             waiting: queues.map(|(resource, waiting)| (resource.clone(), waiting)).collect(),
             tally: self.machine.tally().clone(),
+            denying: denying.map(|(name, _)| self.machine.limiter().series_name(name).clone()).collect(),
             quota_users: self.quota_users.clone(),
             now: stamp.cluster,
             proxies: self.proxies(now.monotonic, |_| true),

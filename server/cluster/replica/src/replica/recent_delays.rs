@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tollgate_limiter::{AdvertisedLimit, CallOutcome, CommandOutcome, CommandResult, Nanos, ResourceName};
+use tollgate_limiter::{
+    Acquire, AdvertisedLimit, CallOutcome, CommandOutcome, CommandResult, Nanos, ResourceName,
+};
 
 use super::{CallSubject, EndedVendorCall};
 use crate::call::{Blocked, Blocker, Delays, OpenCall};
@@ -37,35 +39,36 @@ impl RecentDelays {
             Ok(CommandOutcome::Granted(grant)) if !grant.replayed => {
                 let Some(resource) = about.resource(grant.alternative) else { return };
                 self.update(resource, |delays| delays.waits.add(call.waited));
-                for delays in self.both_periods(resource) {
-                    delays.turned_away = 0;
-                    delays.has_timed_out = false;
+                for blocked in self.blocked_in_both_periods(resource) {
+                    blocked.turned_away = 0;
                 }
             }
             Ok(CommandOutcome::Denied(denial)) => {
                 let Some(resource) = about.resource(denial.alternative) else { return };
-                let blocked = Blocked {
-                    consumer: acquire.consumer.clone(),
-                    by: Blocker::from(denial),
-                    waiting: 0,
-                    denied: 1,
+                let by = Blocker::from(denial);
+                let turned_away = match by {
+                    Blocker::Limit(_) if call.asks_again() => 0,
+                    // A timeout counts twice, because the caller's next request takes back one denial.
+                    Blocker::Limit(_) if call.may_wait() => 2,
+                    Blocker::Limit(_) => 1,
+                    _ => 0,
                 };
-                let is_final = matches!(blocked.by, Blocker::Limit(_)) && !call.asks_again();
-                self.update(resource, |delays| {
-                    delays.add(blocked);
-                    delays.turned_away += u64::from(is_final && !call.may_wait());
-                    delays.has_timed_out |= is_final && call.may_wait();
-                });
+                let blocked =
+                    Blocked { consumer: acquire.consumer.clone(), by, waiting: 0, denied: 1, turned_away };
+                self.update(resource, |delays| delays.add(blocked));
             }
             _ => {}
         }
     }
 
-    /// Takes back one denial for a request that is ready to wait, because the proxy asks without waiting before it joins the
+    /// Takes back one denial of a consumer that is now ready to wait, because the proxy asks without waiting before it joins the
     /// queue.
-    pub fn record_readiness_to_wait(&mut self, resource: &ResourceName) {
-        if let Some(delays) = self.both_periods(resource).find(|delays| delays.turned_away > 0) {
-            delays.turned_away -= 1;
+    pub fn record_readiness_to_wait(&mut self, acquire: &Acquire) {
+        let mut all = self.blocked_in_both_periods(&acquire.resource);
+        if let Some(blocked) =
+            all.find(|blocked| blocked.turned_away > 0 && blocked.consumer == acquire.consumer)
+        {
+            blocked.turned_away -= 1;
         }
     }
 
@@ -96,8 +99,9 @@ impl RecentDelays {
         self.current.iter().chain(&self.previous)
     }
 
-    fn both_periods(&mut self, resource: &ResourceName) -> impl Iterator<Item = &mut Delays> {
-        self.current.get_mut(resource).into_iter().chain(self.previous.get_mut(resource))
+    fn blocked_in_both_periods(&mut self, resource: &ResourceName) -> impl Iterator<Item = &mut Blocked> {
+        let periods = self.current.get_mut(resource).into_iter().chain(self.previous.get_mut(resource));
+        periods.flat_map(|delays| &mut delays.blocked)
     }
 
     /// Updates the current figures of a resource. Ignores a new resource once the period has `RESOURCES_MAX` of them.

@@ -36,6 +36,7 @@ impl Notes {
             match waiting_deferred_calls(client, &step.work.resource, &template).await {
                 Ok(waiting) => notes.extend(waiting),
                 Err(_) => {
+                    all.has_omissions = true;
                     all.add(step, "the estimate ignores deferred calls, and their number could not be read")
                 }
             }

@@ -32,7 +32,9 @@ pub(super) fn failure_alerts(name: &str, health: &ResourceHealth<'_>) -> Vec<Ale
         others.calls = others.calls.saturating_sub(counts.five_minutes.calls);
         others.failed = others.failed.saturating_sub(counts.five_minutes.failed);
     }
-    let others_fail = alerts.iter().any(|alert| !alert.is_fading) || exceeds_percent(others, 10);
+    let is_outage =
+        alerts.iter().any(|alert| !alert.is_fading) || exceeds_percent(health.calls.total.five_minutes, 25);
+    let others_fail = is_outage || exceeds_percent(others, 10);
     for (consumer, counts) in &failing_consumers {
         let alert = consumer_alert(name, consumer, counts);
         alerts.push(Alert { is_fading: alert.is_fading || others_fail, ..alert });
@@ -53,9 +55,12 @@ fn resource_alert(
 ) -> Option<Alert> {
     let calls = &health.calls.total;
     let FailureRate { calls: granted, failed } = calls.five_minutes;
-    // A rarely used resource has too few calls in half a minute, so look at five minutes too.
-    let nearly_all_fail = calls.awaits_success() && failed >= CALLS_MIN && failed * 10 > granted * 9;
-    let many_fail = nearly_all_fail || exceeds_percent(calls.half_minute, 25);
+    // A rarely used resource has too few calls in half a minute, so look at its latest calls too.
+    let CallCounts { half_minute, latest, .. } = *calls;
+    let many_keep_failing = exceeds_percent(latest, 25) && half_minute.failed * 4 > half_minute.calls;
+    let nearly_all_fail = latest.failed >= CALLS_MIN && latest.failed * 10 > latest.calls * 9;
+    let still_fail = failed > 0 && calls.awaits_success();
+    let many_fail = exceeds_percent(half_minute, 25) || many_keep_failing || (nearly_all_fail && still_fail);
     let proxy_cause = health.proxy_cause();
     let opens_alert = many_fail || health.is_circuit_open || proxy_cause.is_some();
     // Keep the alert open until calls succeed. Failures also stop when the callers merely give up.
@@ -113,7 +118,7 @@ fn consumer_alert(name: &str, consumer: &Label, counts: &CallCounts) -> Alert {
     let consumer = escape_name(consumer.as_str());
     let summary = match consumer.as_str() {
         "" => format!("Some calls to {name} keep failing."),
-        _ => format!("Calls of `{consumer}` to {name} fail."),
+        _ => format!("Calls of `{consumer}` to {name} keep failing."),
     };
     let mut sentences = Vec::from_iter(failures_sentence(counts));
     sentences.push(advice(counts).to_owned());

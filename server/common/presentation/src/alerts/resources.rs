@@ -10,7 +10,7 @@ use super::{
     kind::{CALLS_FAIL, MANY_REFUSALS, REFUSALS, STOPPED, WHOLE_RESOURCE},
     resource_health::{CALLS_MIN, FullLimit, ResourceHealth},
     tenants::{failing_tenants_alert, stopped_tenants_alert},
-    traffic::{FIVE_MINUTES, HALF_A_MINUTE, Traffic},
+    traffic::{FIVE_MINUTES, ONE_MINUTE, Traffic},
     wording::{escape_name, plural},
 };
 use crate::text::{argument, thousands};
@@ -91,12 +91,12 @@ fn refusal_alerts(name: &str, traffic: &Traffic) -> Vec<Alert> {
     let calls = span.calls();
     let percent = refused as f64 * 100.0 / calls.max(refused).max(1) as f64;
     // Require a refusal in the last minute. Otherwise one burst would count for five minutes, long enough to fire the alert.
-    let is_ongoing = traffic.last(2 * HALF_A_MINUTE, name).sum(|history| &history.throttled) > 0;
+    let is_ongoing = traffic.last(ONE_MINUTE, name).sum(|history| &history.throttled) > 0;
 
     let mut alerts = Vec::new();
     for (kind, threshold) in [(MANY_REFUSALS, 5.0), (REFUSALS, 1.0)] {
         let is_over_half_threshold = refused >= CALLS_MIN && percent > threshold / 2.0;
-        let keeps_alert_open = is_over_half_threshold || traffic.ends_in_errors(name);
+        let keeps_alert_open = is_over_half_threshold || traffic.ends_in_refusals(name);
         if !keeps_alert_open {
             continue;
         }

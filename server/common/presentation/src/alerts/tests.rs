@@ -260,7 +260,7 @@ fn recent_calls(groups: &[(&str, &str, u64, u64)]) -> RecentCalls {
         let group =
             CallGroup { consumer: Label::new(consumer).unwrap(), endpoint: Label::new(endpoint).unwrap() };
         recent.total.add(&counts);
-        recent.add_group(&group, &counts);
+        recent.groups.insert(group, counts);
     }
     recent
 }
@@ -292,6 +292,17 @@ fn many_failures_are_critical_and_a_consumer_that_fails_alone_is_a_warning() {
         let described =
             open(&alerts).map(|alert| format!("{} {}", alert.kind, alert.consumer).trim().to_owned());
         assert_eq!(Vec::from_iter(described).join(", "), expected, "{groups:?}");
+    }
+}
+
+#[test]
+fn light_traffic_is_judged_by_its_latest_calls() {
+    for (failed, calls, expected) in [(13, 41, "calls_fail"), (4, 41, ""), (3, 3, "calls_fail")] {
+        let mut recent = recent_calls(&[("", "", failed, calls)]);
+        recent.groups.clear();
+        recent.total.half_minute = FailureRate { calls: 1, failed: 1 };
+        recent.total.five_minutes = recent.total.half_minute;
+        assert_eq!(open_kinds(&alerts_about(recent)).concat(), expected, "{failed} of {calls}");
     }
 }
 

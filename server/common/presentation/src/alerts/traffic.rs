@@ -1,4 +1,4 @@
-//! Sums a resource's recent calls and errors for the alert rules. A history is a series of counts per time interval, or *step*.
+//! Sums a resource's recent calls and refusals for the alert rules. A history is a series of counts per time interval, or *step*.
 //! Histories of longer periods have longer steps.
 
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tollgate_proto::v1::{GetHistoryResponse, ResourceHistory};
 
 use crate::text::duration::from_wire;
 
-pub(super) const HALF_A_MINUTE: Duration = Duration::from_secs(30);
+pub(super) const ONE_MINUTE: Duration = Duration::from_secs(60);
 pub(super) const FIVE_MINUTES: Duration = Duration::from_secs(300);
 
 /// The history of the last hour, and perhaps those of the last day and week, in that order.
@@ -33,20 +33,18 @@ impl Traffic {
         }
     }
 
-    /// Whether the resource's last calls have failed, however long ago they were. In the hourly history, all calls of the last
-    /// active step must have failed. In longer histories one error is enough, because a long step also includes calls from before
-    /// the failure.
-    pub(super) fn ends_in_errors(&self, resource: &str) -> bool {
+    /// Whether the vendor has refused the resource's last calls, however long ago they were. In the hourly history, it must have
+    /// refused all calls of the last active step. In longer histories one refusal is enough, because a long step also includes
+    /// earlier calls.
+    pub(super) fn ends_in_refusals(&self, resource: &str) -> bool {
         for (index, response) in self.0.iter().enumerate() {
             let Some(history) = response.resources.iter().find(|history| history.name == resource) else {
                 continue;
             };
             let Some(last_active_step) = history.calls.iter().rposition(|calls| *calls > 0) else { continue };
-            let series =
-                [&history.client_errors, &history.server_errors, &history.timeouts, &history.throttled];
-            let errors: u64 = series.iter().flat_map(|series| series.iter().skip(last_active_step)).sum();
+            let refused: u64 = history.throttled.iter().skip(last_active_step).sum();
             let is_finest = index == 0;
-            return if is_finest { errors >= history.calls[last_active_step] } else { errors > 0 };
+            return if is_finest { refused >= history.calls[last_active_step] } else { refused > 0 };
         }
         false
     }

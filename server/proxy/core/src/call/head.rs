@@ -31,6 +31,8 @@ pub struct Head {
     pub bearer: Option<Bearer>,
     /// Whether the call is being stored, or comes from the store.
     pub is_deferred: bool,
+    /// Whether the caller's SDK says that it repeats a call, as those of OpenAI and Anthropic do.
+    pub(super) is_sdk_retry: bool,
     /// The values of the headers `Tollgate-Consumer`, `-Subject`, `-Key` and `-Priority`.
     pub consumer: Option<String>,
     pub(super) subject: Option<String>,
@@ -59,6 +61,8 @@ impl Head {
             keeps_links: read_keep_header(upstream, &parts.headers)?,
             bearer,
             is_deferred: !wait.has_caller(),
+            is_sdk_retry: non_empty_header(&parts.headers, "x-stainless-retry-count")
+                .is_some_and(|count| count != "0"),
             consumer: header("tollgate-consumer"),
             subject: header("tollgate-subject"),
             key: header("tollgate-key"),

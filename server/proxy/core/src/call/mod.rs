@@ -223,6 +223,11 @@ impl Call {
         has_at_most_one_key || proxy_adds_credential || caller_names_key
     }
 
+    /// Whether the cluster may know an earlier try of this call, so that its permit request should carry its [`id`](Call::id).
+    pub(crate) fn is_retry(&self) -> bool {
+        self.history.is_known_to_cluster() || self.head.is_sdk_retry
+    }
+
     /// A hash of the request that is the same for all its retries, including retries that the caller makes itself.
     pub fn id(&self) -> String {
         let mut hash = Context::new(&SHA256);

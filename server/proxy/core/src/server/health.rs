@@ -12,7 +12,7 @@ use crate::{
     state::upstream::Upstream,
 };
 
-/// An upstream is stalled if a call has waited this long, or if the last rejected call would have to wait this long for a permit.
+/// An upstream is stalled if the last rejected call would have to wait this long for a permit.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 impl Proxy {
@@ -80,10 +80,6 @@ pub(super) fn check_upstream(upstream: &Upstream, proxy_problem: Option<Refusal>
         stalled(format!("the last call was refused until an operator acts; {queue}"))
     } else if backlog.blocked_for >= STALLED_AFTER {
         stalled(format!("the next turn is {} away; {queue}", seconds(backlog.blocked_for)))
-    } else if backlog.longest_wait >= STALLED_AFTER {
-        // The wait alone needs no alert, so the cause says whether calls also fail.
-        let cause = upstream.counts.recent.problem().map_or(Reason::CallsWait, |problem| problem.cause);
-        stalled(queue).map_err(|refusal| Refusal { cause, ..refusal })
     } else {
         upstream.counts.recent.problem().map_or(Ok(format!("working: {queue}")), Err)
     }

@@ -39,6 +39,9 @@ const CIRCUIT_POLL: Duration = Duration::from_secs(1);
 /// How often a call requests a permit again while other calls may get credits refunded.
 const REFUND_POLL: Duration = Duration::from_millis(250);
 
+/// A deferred call asks again if its permit is this much later than expected. It keeps its place in the queue.
+const DEFERRED_OVERDUE_AFTER: Duration = Duration::from_secs(12);
+
 /// How long a call waits for the response to an identical call in another proxy. The wait is bounded because that proxy may have
 /// died, or its call may hang.
 const OTHER_PROXY_WAIT: Duration = Duration::from_secs(5);
@@ -261,6 +264,8 @@ async fn wait_in_cluster_queue(
         // The permit is overdue. The cluster may be making this call wait for the response to an identical call in another proxy,
         // and that call may hang. So leave the queue and ask again.
         () = sleep(shortest_wait + OTHER_PROXY_WAIT), if call.sharing.coalesce_key.is_some() => None,
+        // A quota or a pause may have come in between. Only a new denial tells the backlog why it waits, and for how long.
+        () = sleep(shortest_wait + DEFERRED_OVERDUE_AFTER), if !call.wait.has_caller() => None,
     }
 }
 

@@ -71,4 +71,6 @@ fn needs_own_permit(call: &Call) -> bool {
         || params.route.batch == Some(true)
         || call.sharing.coalesce_key.is_some()
         || is_deferred
+        // A retry names its call in its own request.
+        || call.is_retry()
 }

@@ -73,7 +73,7 @@ pub fn request(call: &Call) -> Acquire {
     request = request.key(&labels.key).priority(labels.priority).give_back_if_unknown();
     request = request.endpoint(&call.params.endpoint);
     // Identify a retry, so that the cluster can link it to the call's earlier attempts.
-    if call.history.is_known_to_cluster() {
+    if call.is_retry() {
         request = request.call_id(call.id());
     }
     if let Some(cost) = labels.cost {
