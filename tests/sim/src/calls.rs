@@ -6,7 +6,7 @@
 //! between them: `send_call`, `receive_call`, `on_node_reply` and `deliver_reply`. If the sender gives up first (`time_out_call`),
 //! the node learns of that later (`deliver_cancellation`).
 //!
-//! The *history* records the run for the checkers. Each attempt of a command is one operation (`op`) in it.
+//! Each attempt of a command is one operation (`op`) in the history.
 
 use std::{collections::BTreeMap, fmt};
 

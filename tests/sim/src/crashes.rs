@@ -1,7 +1,6 @@
 //! Simulates power failures: of one machine, of all machines, or at a critical moment.
 //!
-//! A fault for a critical moment stays *pending* until that moment comes. It is dropped if the simulation `is_healed` by then,
-//! which means that all faults have ended.
+//! A fault for a critical moment stays *pending* until that moment comes. It is dropped if the simulation `is_healed` by then.
 
 use tollgate_replica::members::NodeId;
 

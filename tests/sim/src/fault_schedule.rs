@@ -85,7 +85,6 @@ pub fn draw_stale_disks(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
 }
 
 /// Draws temporary reductions of the fleet's dispatch tolerance, for half of the seeds.
-/// The fleet is the group of workers that call one vendor account.
 pub fn draw_tolerance_reductions(seed: u64, end_ms: u64) -> Vec<PlannedFault> {
     let mut random = Random::new(seed, "hurries");
     let count = if random.chance_per_mille(500) { random.between(2, 8) } else { 0 };

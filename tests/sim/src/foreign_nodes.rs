@@ -2,8 +2,7 @@
 //! either stale, from an earlier cluster with the same name, or belongs to a node that has run standalone.
 //!
 //! Foreign nodes run the real handshake and discovery, but no replica. The run fails if the cluster accepts
-//! such a node. A [`Founding`] is the random id that distinguishes clusters with the same name, and an
-//! *incarnation* is the random id of one disk.
+//! such a node. A [`Founding`] is the random id that distinguishes clusters with the same name.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Changes the leader of a healed cluster, by a transfer or a restart. A cluster is *healed* once all its faults have ended.
+//! Changes the leader of a healed cluster, by a transfer or a restart.
 //!
 //! Queued requests move to the new leader, and no wake-up may be lost.
 

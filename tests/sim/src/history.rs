@@ -3,7 +3,6 @@
 //! It keeps two independent kinds of evidence. *Events* are the clients' view: requests, replies and
 //! cancellations. *Applied entries* are the nodes' view of the log, which only a simulation records. All
 //! times come from one correct clock: the simulator's, or the monotonic clock of the recording process.
-//! *Healing* is the moment at which a simulation ends all its faults.
 
 mod instances;
 mod position;

@@ -17,6 +17,9 @@
 //! after healing. [`minimise`] shortens a failing scenario, and [`regressions`] stores it. [`coverage`] shows
 //! whether the runs reached every required event.
 //!
+//! *Healing* is the moment at which a run ends all its faults, and the cluster is *healed* from then on. The
+//! [`tollgate_limiter`] and its model define the product's terms.
+//!
 //! **Not simulated:** the transport, forwarding by followers and the gRPC layer, which are async and have
 //! their own tests; the bytes of the log files; and older binaries. An outdated node is this program under
 //! an older log version, until it restarts.

@@ -21,7 +21,7 @@ pub const FIRST_PHANTOM_ID: NodeId = 1_000_000;
 /// As the target of a transfer, this id lets the leader choose its successor.
 const BEST_FOLLOWER: NodeId = 0;
 
-/// Deletes a resource whatever its generation, which is the version number of its definition.
+/// Deletes a resource whatever its generation.
 const ANY_GENERATION: u64 = 0;
 
 /// A task for the operator.

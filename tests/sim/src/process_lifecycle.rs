@@ -27,7 +27,6 @@ impl Simulation {
         if !rates.is_empty() {
             clock.set_drift_ppm(self.now, rates[id as usize % rates.len()]);
         }
-        // The incarnation is the random number that identifies the node's data directory.
         let incarnation = self.random.seed();
         // The first nodes may run an older release until they are upgraded. A node that joins later runs the latest version.
         let log_version = if self.scenario.begins_outdated && self.now == Nanos::ZERO {

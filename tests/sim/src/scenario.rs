@@ -1,8 +1,6 @@
 //! The complete description of a run. A scenario can be written to a file, minimised and run again.
 //!
 //! In *liveness mode*, all faults end partway through, and the cluster must recover. In *safety mode*, they never end.
-//!
-//! A *fleet* is a group of workers that call a simulated vendor, with an account that no other client uses.
 
 use serde::{Deserialize, Serialize};
 use tollgate_limiter::{LogVersion, Resource};

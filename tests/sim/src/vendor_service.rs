@@ -1,7 +1,7 @@
 //! A simulated vendor API: a [`VendorLimit`] behind a network with latency, spurious refusals and lost
 //! connections.
 //!
-//! Its callers are the *fleet*: workers that share one vendor account. The vendor limits either their rate or their concurrency.
+//! Its callers are the fleet. The vendor limits either their rate or their concurrency.
 
 use std::collections::BTreeSet;
 

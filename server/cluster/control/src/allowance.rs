@@ -5,8 +5,6 @@
 //! limit from the calls that it has accepted. This estimate is the *level*. The allowance stays near the level at first and then
 //! rises steeply, as TCP's CUBIC does (RFC 9438), until the vendor refuses calls again or the stated limit takes over. For
 //! example, a level of 4 calls/s that doubles in 10 s allows about 4.1 calls/s after 5 s.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use tollgate_limiter::{
     CallScope, ClusterTime, FeedbackRules, Nanos, Observed, ReducedRate, ReducedSlots, Restriction,

@@ -6,8 +6,6 @@
 //!
 //! A *group* (`CallScope`) selects calls by operation, key, consumer and subject. An attempt is *served* once its success is
 //! reported. It is *accepted* if it is served, or has had no outcome for so long that a refusal would have arrived.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -14,6 +14,8 @@
 //! * `refusal_burst.rs`, `slowdowns.rs`: lower the rate or the slots after two bursts of refusals.
 //! * `measurement.rs`, `allowance.rs`: compute how far the rate or the slots fall, and how they rise again.
 //! * `tolerance.rs`: widens the dispatch tolerance if permits keep arriving too late.
+//!
+//! The head of the crate `tollgate-model` defines the terms, such as key, budget and template.
 
 mod allowance;
 mod attempts;

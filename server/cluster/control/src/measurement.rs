@@ -2,7 +2,7 @@
 //! and how soon it refuses an excess.
 //!
 //! For example, if 100 calls were sent in 10 s and the vendor refused 60, it accepts about 4 calls/s. `allowance.rs` turns this
-//! estimate into an *allowance*, the reduced rate or number of slots that the calls may use.
+//! estimate into an allowance.
 
 use tollgate_limiter::{CallFailure, ClusterTime, Label, LimitName, LimitUse, Nanos};
 

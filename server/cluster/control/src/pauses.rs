@@ -8,8 +8,6 @@
 //!
 //! An endpoint is *broken* if it fails while other endpoints work, and no rate limit explains that. Its pause delays only
 //! retries.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use std::collections::BTreeMap;
 

@@ -3,8 +3,6 @@
 //!
 //! For example, 4 refusals in 8 attempts are a burst: one attempt in 8 may be refused at random (`RANDOM_REFUSAL_SHARE`), which
 //! leaves the 3 further refusals that a burst needs (`EXCESS_REFUSALS_MIN`).
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use tollgate_limiter::{ClusterTime, Observed};
 

@@ -118,7 +118,6 @@ impl ResourceController {
         // The wait that the vendor has stated, unless it applies only to the refused call.
         let shared_wait = self.own_waits.shared_wait(&failed);
         self.attempts.mark_failed(&failed, shared_wait);
-        // An allowance is a reduced rate or number of slots that `slowdowns` has imposed.
         let has_allowance = self.slowdowns.has_allowance_for(self.attempts.get(position));
         let is_refuted = self.spacings.end_if_refuted(&self.attempts, &failed, changes);
         if !has_allowance {

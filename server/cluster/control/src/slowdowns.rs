@@ -1,13 +1,10 @@
-//! Decides when refusals show that the vendor's real limit is below the configured limit, and for which calls. Those calls get an
-//! *allowance*: a reduced rate or number of concurrency slots, which `allowance.rs` computes.
+//! Decides when refusals show that the vendor's real limit is below the configured limit, and for which calls. Those calls get an allowance, which `allowance.rs` computes.
 //!
 //! A single burst of refusals lowers nothing, because it may be a brief outage, or another program may have used up the window. A
 //! real limit shows as a pattern: the vendor refuses calls, accepts calls, and refuses calls again.
 //!
 //! An allowance applies to one endpoint or to the failure's whole *group*, which is usually all calls with the same API key.
 //! Its `Unit` says whether it limits the rate or the slots. `Evidence` lists the recent attempts of a group or an endpoint.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use std::collections::BTreeMap;
 

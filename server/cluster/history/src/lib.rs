@@ -5,7 +5,7 @@
 //! decision depends on it.
 //!
 //! Its memory is bounded: the busiest resources and consumers have their own figures, and all others are summed ([`busiest`]). The
-//! instances of a template (such as `hubspot/acme` of `hubspot/*`) are summed under the template's name, so that they cannot
+//! instances of a template are summed under the template's name, so that they cannot
 //! crowd out other resources.
 //!
 //! Requests wait only on the leader, so the leader writes the lengths of its queues to the log ([`QueueLength`]).

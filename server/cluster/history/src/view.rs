@@ -71,7 +71,7 @@ pub struct ConsumerView {
 
 impl History {
     /// The counts of the period that ends at `now`, for one resource, or for all that match a pattern in `within`.
-    /// Without patterns, all resources match. A template such as `hubspot/*` holds the sum of its instances, so it matches
+    /// Without patterns, all resources match. A template holds the sum of its instances, so it matches
     /// only a pattern that covers them all.
     pub fn view(
         &self,

@@ -21,6 +21,21 @@
 //! * Leases expire only in `apply`.
 //! * A denial changes nothing but the time.
 //!
+//! Terms, in addition to those of the [`model`]:
+//!
+//! * The *written* definition of a resource is its owner's. Permits are granted by the *effective* definition,
+//!   which differs only in limits that are *tightened*: lowered to the amounts that the vendor reports.
+//! * A *figure* is a limit's amount or its remaining quota, as a vendor's response states it. *Use by others*
+//!   is the part of a limit that programs outside Tollgate consume, and is inferred from figures.
+//! * A *gate* is shut while something other than a limit blocks a call, such as a pause or a disabled key.
+//! * A permit *holds* a slot of each concurrency limit. A permit without a lease is stored while it is
+//!   *settleable*, which means that a release can still correct its cost.
+//! * A vendor *blocks* a counter by reporting that its limit is exhausted.
+//! * A request's *alternatives* are its fallback resources. They are numbered from 1, and 0 is its own resource.
+//! * *Parts* are the fixed-point unit in which counters calculate: tiny fractions of a token for a token
+//!   bucket, and whole units for all other limits.
+//! * A request that waits stands in the [`Line`] of the cause that blocks it.
+//!
 //! ```
 //! use tollgate_limiter::*;
 //!

@@ -1,6 +1,6 @@
 //! A test hook that makes a template's change spread slowly.
 //!
-//! A template, such as `hubspot/*`, is a definition from which resources (its instances) are created. When it changes, each Raft
+//! When a template changes, each Raft
 //! log entry updates only a bounded number of instances. The simulator lowers that bound, so that it can test half-applied
 //! changes with only a few instances. Builds without debug assertions ignore the setting.
 

@@ -1,8 +1,8 @@
 //! Counts the leader's decisions and the calls to vendors, by resource. A resource's series last as long as the resource.
 //! The instances of a template share the template's series.
 //!
-//! A series is one Prometheus counter with fixed label values. A template, such as `crm/*`, is a definition from which the
-//! limiter creates resources (instances) on demand. `Limiter::series_name` maps an instance to its template.
+//! A series is one Prometheus counter with fixed label values.
+//! `Limiter::series_name` maps an instance to its template.
 
 use std::collections::BTreeSet;
 

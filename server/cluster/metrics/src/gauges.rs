@@ -3,9 +3,8 @@
 //!
 //! Gauges of replicated state are equal on all nodes. Only the leader has waiting requests.
 //!
-//! A key is one of a resource's API keys. It is stopped if it gets no permits, for example during a pause, and paced if it gets
-//! permits at a reduced rate. A template, such as `crm/*`, is a definition from which resources (instances) are created on
-//! demand.
+//! A key is stopped if it gets no permits, for example during a pause, and paced if it gets
+//! permits at a reduced rate.
 
 mod encoding;
 mod fullest;

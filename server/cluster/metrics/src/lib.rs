@@ -4,6 +4,8 @@
 //! * [`Recorder`] updates them. It implements the replica's [`Observer`](tollgate_replica::observer::Observer).
 //! * [`Gauges`] reads the figures of limits and queues from the replica on every scrape.
 //! * [`series`] bounds the number of series whose labels users choose.
+//!
+//! The head of the crate `tollgate-model` defines the terms, such as key, budget and template.
 
 mod counts;
 mod gauges;

@@ -42,7 +42,7 @@ static NOBODY: LazyLock<Arc<Bearer>> = LazyLock::new(|| {
 pub struct Bearer {
     /// The token's id.
     pub id: TokenId,
-    /// The id of the token's team: a group of tokens that share their permits, results, request ids and quota.
+    /// The id of the token's team.
     pub team: TokenId,
     /// The token's definition, including its permissions.
     pub token: Token,

@@ -1,10 +1,6 @@
 //! Fair ordering of the consumers that wait in one line at one priority, by start-time fair queueing (Goyal, Vin, Cheng 1996,
 //! "Start-time fair queueing").
 //!
-//! A line holds the requests that one limit or other obstacle blocks. A consumer is a named user of the resource, such as `sync`.
-//! A flow is a group of one consumer's requests that have the same priority and use the same counters. Only its first request
-//! waits in a line. An `Arrival` is a request's unique position in the order of arrival.
-//!
 //! Each consumer has a tag, the virtual time at which its next request starts. The smallest tag is served first. A grant advances
 //! the consumer's tag by the request's cost divided by the consumer's weight, so shares are measured by cost. Virtual time is the
 //! tag of the last request that was granted in tag order. A consumer that begins to wait starts no earlier than the current

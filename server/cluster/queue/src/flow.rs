@@ -3,8 +3,6 @@
 //!
 //! Only the head (first request) of a flow waits in a line. So checking a flow, or moving it to another line, costs the same for
 //! a hundred thousand requests as for one.
-//!
-//! A line holds the requests that one limit or other obstacle blocks.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -17,9 +17,6 @@
 //! * [`Line::Call`]: an identical call that another request is making, and whose result it will share (a coalesced call).
 //! * [`Line::Retry`]: an earlier attempt of the same call, which still holds a slot. A retry also waits here while its endpoint
 //!   is paused, so that it does not block the new calls that test whether the vendor is back.
-//!
-//! A key is one of the vendor API keys of a resource. A budget is a group of consumers with its own share of a limit.
-//!
 //! A request that names no key waits in the line for any key. The exception is a request that the vendor refuses on one of the
 //! keys: it waits with the refused calls, so that it does not block other requests from that key.
 //!

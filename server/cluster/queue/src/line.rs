@@ -2,9 +2,6 @@
 //! consumers, then by arrival. Every fourth permit goes to the oldest request instead, if it has waited for the resource's
 //! `ageing` time.
 //!
-//! A *flow* is a group of waiting requests with the same consumer, priority and limits. An `Arrival` identifies one request, and
-//! sorts by the time at which it began to wait.
-//!
 //! The parameter `aged_cutoff` is a cutoff time: requests that arrived at or before it have waited for the `ageing` time.
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
-//! All wait lines of a resource, and the schedule for checking them against the limiter. A line holds the requests that one limit
-//! or other obstacle blocks. Similar requests form a flow, and only the first request (head) of each flow is in a line.
+//! All wait lines of a resource, and the schedule for checking them against the limiter.
 //!
 //! Only the next request of each line is checked: either it is granted, or the limiter says what blocks it and until when. Other
 //! requests are checked when the coalesced call that they wait for ends, or when they become the first of their flow, because
 //! they may not need the capacity that the line waits for.
 //!
-//! Two rules prevent starvation. A request that has waited for the resource's `ageing` time is *aged*, and can go before more
+//! Two rules prevent starvation. An aged request can go before more
 //! urgent requests. And a request that two limits block in turn can reserve a place in both lines (`reservation.rs`).
 //!
 //! **Invariant:** a line that is not empty either has a pending check, or its next request has been checked and the line is due
@@ -37,7 +36,7 @@ use super::{
 /// wait alternately for two limits.
 const EMPTY_LINES_MAX: usize = 256;
 
-/// The wait lines of one resource. Each line holds the requests that one limit or other obstacle blocks.
+/// The wait lines of one resource.
 #[derive(Debug)]
 pub(crate) struct Lines {
     lines: BTreeMap<Line, LineState>,
@@ -74,7 +73,7 @@ impl Urgency {
 pub(crate) enum PendingCheck {
     /// Check whether the first request of a new flow can be granted. It is not in any wait line yet.
     NewFlow(FlowId),
-    /// Check whether the next request of a wait line (the requests that one limit blocks) can be granted.
+    /// Check whether the next request of a wait line can be granted.
     Line(Line),
     /// Check whether the first request of a flow can be granted, even though other requests are ahead of it. This is scheduled
     /// when the call whose result it wants to share ends, and when it becomes the first of its flow.

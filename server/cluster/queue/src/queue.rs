@@ -5,8 +5,7 @@
 //! `next_wake`, and then calls `take_turns` (`turns.rs`), which runs the checks.
 //!
 //! A request's *choices* are the resources that it accepts. An `alternative` is the index of a choice: 0 for the request's own
-//! resource, 1 for its first alternative. At each choice, the request joins a *flow*: the requests with the same priority and
-//! consumer that the same things block. A *line* holds the requests that one limit or other obstacle blocks now.
+//! resource, 1 for its first alternative. At each choice, the request joins a flow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +60,7 @@ pub struct WaitingQueue<C> {
 pub(crate) struct QueuedWaiter<C> {
     pub waiter: Waiter<C>,
     pub arrived_at: ArrivedAt,
-    /// The flow (group of similar requests) that the request belongs to at each of its resources: its own resource first, then
+    /// The flow that the request belongs to at each of its resources: its own resource first, then
     /// its alternatives.
     pub flows: Box<[FlowId]>,
 }
@@ -159,7 +158,6 @@ impl<C> WaitingQueue<C> {
     /// reported a vendor's refusal that affects only some requests of a group.
     pub fn on_capacity_freed(&mut self, freed: &Freed, limiter: &Limiter) {
         self.regroup(&freed.resource, limiter);
-        // `seeded_bug!` is false in normal operation. Tests can switch it on to prove that they detect a missing wake-up.
         if !seeded_bug!("lost-wake-up") {
             self.wake_resource(&freed.resource, |resource_queue| resource_queue.wake(freed));
         }
@@ -256,7 +254,7 @@ impl<C> WaitingQueue<C> {
         }
     }
 
-    /// Regroups a resource's waiting requests into flows (groups of requests that the same limits block), if the criteria have
+    /// Regroups a resource's waiting requests into flows, if the criteria have
     /// changed. That happens when the resource's definition changes, or the vendor begins or stops refusing certain operations,
     /// endpoints or subjects. Takes time proportional to the number of waiters, once per change.
     pub(crate) fn regroup(&mut self, resource: &ResourceName, limiter: &Limiter) {

@@ -1,9 +1,9 @@
-//! The queue of one resource. It groups similar requests into flows, which are served in order of arrival. Only the first request
+//! The queue of one resource. Only the first request
 //! of each flow waits in a line, the line of the limit that blocks it. For example, 1,000 searches of one consumer take one place
 //! in the line of the search limit.
 //!
 //! Other lines hold the flows that wait for a pause to end (`Gate`), an identical call's result (`Call`), an earlier attempt
-//! (`Retry`) or a failing vendor (`Throttled`). A request that has waited for `ageing` is *aged*, and may overtake higher priorities.
+//! (`Retry`) or a failing vendor (`Throttled`).
 //!
 //! `turns.rs` takes a request with `take_candidate`, and checks it against the limiter. If the request is granted, it calls
 //! `charge_grant` and removes the request. Otherwise `blocking.rs` moves the flow to the line in which it must wait.
@@ -80,7 +80,7 @@ impl ResourceQueue {
         self.lines.set_time(now, ageing);
     }
 
-    /// The resource's wait lines (one for each limit that blocks requests), so that blocked requests can be scheduled for another
+    /// The resource's wait lines, so that blocked requests can be scheduled for another
     /// check.
     pub fn lines_mut(&mut self) -> &mut Lines {
         &mut self.lines
@@ -130,7 +130,7 @@ impl ResourceQueue {
         Some(&self.flows.get(self.by_key.get(key)?)?.members)
     }
 
-    /// Adds a request to the flow (group of requests) with the properties in `key`, and returns the flow's id. If there is no
+    /// Adds a request to the flow with the properties in `key`, and returns the flow's id. If there is no
     /// such flow, creates it with the id `unused_flow_id`.
     pub fn add_to_flow(
         &mut self,
@@ -283,7 +283,7 @@ impl ResourceQueue {
             (Some(line), Some(head)) => {
                 self.lines.replace_head(line, &key, old_head, head);
                 // The group has a new first request. Check it now, because it may not be blocked like the previous one: it may be
-                // able to share another call's result, or fit into its budget's reserve (guaranteed share).
+                // able to share another call's result, or fit into its budget's reserve.
                 self.lines.schedule_recheck(id, &key, head);
             }
             (Some(line), None) => self.lines.leave(line, &key, old_head),

@@ -4,9 +4,7 @@
 //! therefore applies its choices to a copy of the resource, as a dry run, and so proposes exactly the requests that will be
 //! granted.
 //!
-//! To propose a request is to append it to the Raft log. A `Turn` is the outcome for one request that leaves the queue. A line
-//! holds the requests that one limit or other obstacle blocks. A flow is a group of waiting requests with the same consumer,
-//! priority and limits.
+//! To propose a request is to append it to the Raft log. A `Turn` is the outcome for one request that leaves the queue.
 
 mod catch_up;
 mod refuse;

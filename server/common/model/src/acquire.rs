@@ -27,7 +27,7 @@ pub struct Acquire {
     /// The subject on whose behalf the call is made. May be empty.
     #[n(5)]
     pub subject: Label,
-    /// The key (vendor credential) to use. If empty, the limiter picks the key with the most room left in its limits.
+    /// The key to use. If empty, the limiter picks the key with the most room left in its limits.
     #[n(6)]
     pub key: Label,
     /// The request's priority in the waiting queue.
@@ -47,7 +47,7 @@ pub struct Acquire {
     /// combined with alternatives.
     #[n(11)]
     pub coalesce_key: Option<CoalesceKey>,
-    /// The team (group of access tokens) of the token that sent the request. The team owns the permit, and the permit counts
+    /// The team of the token that sent the request. The team owns the permit, and the permit counts
     /// against the team's quota.
     #[n(12)]
     pub team: Option<TokenId>,

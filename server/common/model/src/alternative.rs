@@ -25,7 +25,7 @@ pub struct Alternative {
     /// The call's amount in each dimension at this resource, each at most [`super::MAX_AMOUNT`].
     #[n(3)]
     pub amounts: BTreeMap<Dimension, u64>,
-    /// The key (vendor credential) to use at this resource. If empty, the limiter picks the key with the most room left in its
+    /// The key to use at this resource. If empty, the limiter picks the key with the most room left in its
     /// limits.
     #[n(4)]
     pub key: Label,

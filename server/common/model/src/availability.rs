@@ -1,6 +1,4 @@
 //! Pauses and key states, with which operators stop the use of a resource or a key regardless of its limits.
-//!
-//! A key is one of several credentials for the same vendor account.
 
 use minicbor::{Decode, Encode};
 

@@ -18,8 +18,7 @@ pub struct WatchCache {
     /// [`CacheValidity::epoch`], and ignores the number in later commands.
     #[n(1)]
     pub epoch: u64,
-    /// If the command creates an instance of a resource template, the instance counts against the quota of this team (group of
-    /// access tokens).
+    /// If the command creates an instance of a resource template, the instance counts against the quota of this team.
     #[n(2)]
     pub team: Option<TokenId>,
 }
@@ -51,7 +50,7 @@ pub struct WriteReport {
     /// How long the vendor may still apply the write. Zero means that the write has ended.
     #[n(3)]
     pub in_flight_for: Nanos,
-    /// The team (group of access tokens) whose cached call results are dropped.
+    /// The team whose cached call results are dropped.
     #[n(4)]
     pub team: Option<TokenId>,
 }
@@ -72,7 +71,7 @@ pub struct CacheQuery {
     /// The cache key. With `None`, the query only asks whether any proxy caches the resource.
     #[n(1)]
     pub key: Option<CoalesceKey>,
-    /// The caller's team (group of access tokens).
+    /// The caller's team.
     #[n(2)]
     pub team: Option<TokenId>,
 }

@@ -7,7 +7,7 @@ use super::Label;
 /// The group of calls that have this key, operation, consumer and subject. An empty field matches any value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct CallScope {
-    /// The key (vendor credential) that the calls use.
+    /// The key that the calls use.
     #[n(0)]
     pub key: Label,
     /// The operation, or the endpoint of calls that have no operation.

@@ -107,7 +107,7 @@ pub struct InvalidateResults {
     /// The coalesce keys whose results are invalidated.
     #[n(1)]
     pub keys: CoalesceKeys,
-    /// If set, only the results that this team (group of access tokens) can read are invalidated. Otherwise, the results of all
+    /// If set, only the results that this team can read are invalidated. Otherwise, the results of all
     /// teams are.
     #[n(2)]
     pub team: Option<TokenId>,
@@ -125,7 +125,7 @@ pub enum CoalesceKeys {
 }
 
 impl CoalesceKeys {
-    /// Whether the selection includes this coalesce key, regardless of the team (group of access tokens) that it belongs to.
+    /// Whether the selection includes this coalesce key, regardless of the team that it belongs to.
     pub fn contain(&self, key: &CoalesceKey) -> bool {
         match self {
             CoalesceKeys::One(one) => one.as_str() == key.as_str(),

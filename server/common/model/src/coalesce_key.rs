@@ -6,12 +6,12 @@ use minicbor::{Decode, Decoder, Encode, Encoder};
 
 use super::{BadName, TokenId, name::no_control_characters};
 
-/// Separates the id of the team (group of access tokens) from the client's text in a coalesce key. Clients cannot send it,
+/// Separates the id of the team from the client's text in a coalesce key. Clients cannot send it,
 /// because it is a control character.
 const SEPARATOR: char = '\n';
 
 /// Identifies requests for the same vendor call within a resource, for example `contact/42` or the id of an event. Each team
-/// (group of access tokens) has its own namespace. The team is stored as a prefix and not as a field to keep the type small,
+/// has its own namespace. The team is stored as a prefix and not as a field to keep the type small,
 /// because every permit has room for a coalesce key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoalesceKey(Arc<str>);
@@ -25,18 +25,18 @@ impl CoalesceKey {
         check(text).map(|()| CoalesceKey(text.into()))
     }
 
-    /// Returns this coalesce key in the namespace of `team`, a group of access tokens.
+    /// Returns this coalesce key in the namespace of `team`.
     pub fn of_team(&self, team: TokenId) -> CoalesceKey {
         CoalesceKey(format!("{}{SEPARATOR}{self}", team.0).into())
     }
 
-    /// The team (group of access tokens) that the coalesce key belongs to, if any.
+    /// The team that the coalesce key belongs to, if any.
     pub fn team(&self) -> Option<TokenId> {
         let (team, _text) = self.0.split_once(SEPARATOR)?;
         team.parse().ok().map(TokenId)
     }
 
-    /// The coalesce key as the client sent it, without the prefix that names the client's team (group of access tokens).
+    /// The coalesce key as the client sent it, without the prefix that names the client's team.
     pub fn as_str(&self) -> &str {
         without_team(&self.0)
     }

@@ -23,7 +23,7 @@ pub enum Command {
     /// End a permit.
     #[n(2)]
     Release(#[n(0)] Release),
-    /// Add a resource. If a team (group of access tokens) is given, the resource counts against that team's quota.
+    /// Add a resource. If a team is given, the resource counts against that team's quota.
     #[n(3)]
     CreateResource(#[n(0)] Box<Resource>, #[n(1)] Option<TokenId>),
     /// Replace a resource's definition.

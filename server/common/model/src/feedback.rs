@@ -1,6 +1,6 @@
 //! The settings by which a resource reacts to its vendor's responses, such as a 429 with `Retry-After`.
 //!
-//! A pace is a temporarily reduced rate of permits. The controller, which runs on the leader, decides on paces and pauses.
+//! The controller, which runs on the leader, decides on paces and pauses.
 
 use minicbor::{Decode, Encode};
 

@@ -11,6 +11,9 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 /// A number that increases with each release that applies commands differently or adds new ones.
+///
+/// A comparison with one of its constants switches newer behaviour off for older log entries, so that all
+/// nodes compute the same state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct LogVersion(#[n(0)] pub u32);
@@ -98,7 +101,7 @@ impl LogVersion {
     /// A cluster without resources can restore a backup.
     pub const BACKUPS_ARE_RESTORED: LogVersion = LogVersion(3);
 
-    /// Permits and cached call results belong to the team (group of access tokens) that requested them.
+    /// Permits and cached call results belong to the team that requested them.
     pub const TEAMS: LogVersion = LogVersion(3);
 
     /// The replicated state includes the audit log, and log entries record who requested a change.

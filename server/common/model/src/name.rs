@@ -234,7 +234,7 @@ name!(
 );
 
 name!(
-    /// A request id as the client sent it, without the team (group of access tokens) that it belongs to. See
+    /// A request id as the client sent it, without the team that it belongs to. See
     /// [`super::RequestId`].
     GivenRequestId, max 128, |text| if text.is_empty() { Err(BadName::Empty) } else { no_control_characters(text) }
 );

@@ -109,7 +109,7 @@ pub struct StoredResource {
     /// The effects of the vendor's responses that are still in force.
     #[cbor(n(4), default)]
     pub vendor: Box<VendorStatus>,
-    /// For a resource that was created from a template such as `hubspot/*` (an instance), the name of that template.
+    /// For an instance, the name of its template.
     #[n(5)]
     pub template: Option<ResourceName>,
     /// For a template, the number of its instances.
@@ -189,10 +189,10 @@ pub struct LimitUsage {
     /// The amount that is still available. Negative if more was debited than the limit allows.
     #[n(2)]
     pub available: i64,
-    /// True for a shadow limit, which is counted but not enforced.
+    /// True for a shadow limit.
     #[n(3)]
     pub shadow: bool,
-    /// True if this is a shadow limit (counted but not enforced) that would have denied the request.
+    /// True if this is a shadow limit that would have denied the request.
     #[n(4)]
     pub would_deny: bool,
 }

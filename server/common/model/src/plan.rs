@@ -45,7 +45,7 @@ pub struct WorkStep {
     /// What each call uses besides its cost, by dimension, such as 500 `tokens`.
     #[n(4)]
     pub amounts: BTreeMap<Dimension, u64>,
-    /// The key (vendor credential) to use. If empty, the calls can use all keys.
+    /// The key to use. If empty, the calls can use all keys.
     #[n(5)]
     pub key: Label,
     /// How long a call runs, and so holds a slot of each concurrency limit.

@@ -26,7 +26,7 @@ pub struct RefreshClaim {
     /// How long no other proxy may use this version. Zero ends the proxy's earlier claim.
     #[n(4)]
     pub lasts: Nanos,
-    /// The team (group of Tollgate access tokens) whose quota the stored OAuth grant counts against.
+    /// The team whose quota the stored OAuth grant counts against.
     #[n(5)]
     pub team: Option<TokenId>,
 }

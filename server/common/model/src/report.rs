@@ -1,6 +1,6 @@
 //! A client's report of how a vendor call ended, with the rate-limit information from the vendor's response.
 //!
-//! A *key* is the name of one of the resource's API keys at the vendor. An *answer* is what was read from the vendor's response.
+//! An *answer* is what was read from the vendor's response.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +44,7 @@ pub struct Report {
     /// Identifies the call across its retries.
     #[n(9)]
     pub call_id: Option<CallId>,
-    /// If the report creates an instance of a resource template, the instance counts against the quota of this team (group of
-    /// access tokens).
+    /// If the report creates an instance of a resource template, the instance counts against the quota of this team.
     #[n(10)]
     pub team: Option<TokenId>,
 }

@@ -6,7 +6,7 @@ use minicbor::{Decode, Decoder, Encode, Encoder, data::Type};
 
 use super::{BadName, TokenId, name::GivenRequestId};
 
-/// Identifies a client's request across its retries (an idempotency key). Each team (group of access tokens) has its own id
+/// Identifies a client's request across its retries (an idempotency key). Each team has its own id
 /// space, and clients without a token share another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
@@ -22,17 +22,16 @@ impl RequestId {
         Ok(RequestId { token: None, given: GivenRequestId::new(text)? })
     }
 
-    /// Returns this id in the id space of the given team (group of access tokens).
+    /// Returns this id in the id space of the given team.
     #[must_use]
     pub fn of_team(self, token: TokenId) -> RequestId {
-        // `seeded_bug!` is false in normal builds. Tests turn it on to check that they detect ids that teams share.
         if crate::seeded_bug!("tokens-share-request-ids") {
             return RequestId { token: None, ..self };
         }
         RequestId { token: Some(token), ..self }
     }
 
-    /// The team (group of access tokens) that the id belongs to, if any.
+    /// The team that the id belongs to, if any.
     pub fn token(&self) -> Option<TokenId> {
         self.token
     }
@@ -49,7 +48,7 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// An id that belongs to no team (group of access tokens) is encoded as a plain string, for compatibility with versions that have
+/// An id that belongs to no team is encoded as a plain string, for compatibility with versions that have
 /// no tokens.
 impl<C> Encode<C> for RequestId {
     fn encode<W: minicbor::encode::Write>(

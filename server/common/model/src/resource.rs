@@ -51,8 +51,7 @@ pub struct Resource {
     /// The operations that the resource knows, and its policy for unknown operations.
     #[cbor(n(11), default, skip_if = "KnownOperations::is_default")]
     pub known_operations: KnownOperations,
-    /// The settings for instances. Set if and only if the resource is a template such as `hubspot/*`, from which each matching
-    /// name gets its own instance.
+    /// The settings for instances. Set if and only if the resource is a template.
     #[n(12)]
     pub instances: Option<InstanceRules>,
 }

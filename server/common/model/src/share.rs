@@ -1,4 +1,4 @@
-//! Computes a budget's share of a limit. A budget is a group of consumers that gets a percentage of a resource's limits. The
+//! Computes a budget's share of a limit. The
 //! share is expressed as a smaller limit of the same kind: 20 % of 50 slots is a limit of 10 slots.
 
 use super::{

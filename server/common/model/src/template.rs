@@ -1,5 +1,5 @@
-//! The settings that only a template has. A template is a resource whose name ends in `/*`. It grants no permits itself: the
-//! first request for a matching name creates an instance, which has its own counters, queue and circuit breaker.
+//! The settings that only a template has. A template grants no permits itself.
+//! Each of its instances has its own counters, queue and circuit breaker.
 
 use minicbor::{Decode, Encode};
 

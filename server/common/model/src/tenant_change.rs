@@ -1,4 +1,4 @@
-//! A change that a proxy has made to a tenant, which is a customer with its own vendor credentials. The cluster records the
+//! A change that a proxy has made to a tenant. The cluster records the
 //! change only in the audit log.
 
 use minicbor::{Decode, Encode};

@@ -9,8 +9,8 @@ use super::{Label, LimitName, ResourceName, ResourcePattern, WallTime};
 /// The name of a token. It follows the same rules as the name of a limit.
 pub type TokenName = LimitName;
 
-/// The sequence number of a token among all tokens ever created. Never reused. A team (a group of tokens that share permits and
-/// quotas) has the id of its first token ([`Tokens::team`]).
+/// The sequence number of a token among all tokens ever created. Never reused. A team
+/// has the id of its first token ([`Tokens::team`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct TokenId(#[n(0)] pub u64);

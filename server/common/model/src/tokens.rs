@@ -1,4 +1,4 @@
-//! The access tokens of a cluster, and their teams. A team is a group of tokens that share permits, cached results and quotas.
+//! The access tokens of a cluster, and their teams.
 //!
 //! A team's id is the id of the token that founded it. Later tokens with the same team name join that team.
 
@@ -46,7 +46,7 @@ impl Tokens {
         self.0.by_id.get(&id)
     }
 
-    /// The team of a token: the group of tokens that share its permits and quotas. A team keeps its id as long as it has any
+    /// The team of a token. A team keeps its id as long as it has any
     /// token, so rotating a token loses no permits or results.
     pub fn team(&self, id: TokenId) -> TokenId {
         self.0.joined.get(&id).copied().unwrap_or(id)

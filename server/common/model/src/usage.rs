@@ -36,7 +36,7 @@ pub struct ResourceUsage {
     pub storage_full: bool,
 }
 
-/// The live figures of a budget: a group of consumers with a share of the resource's limits.
+/// The live figures of a budget.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct BudgetFigures {
     /// The name of the budget.

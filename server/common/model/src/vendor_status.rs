@@ -1,5 +1,4 @@
-//! Status output that shows how a vendor's responses currently restrict a resource. A pace is a temporarily reduced rate of
-//! permits.
+//! Status output that shows how a vendor's responses currently restrict a resource.
 
 use minicbor::{Decode, Encode};
 

@@ -1,7 +1,7 @@
 //! Loads secrets, such as vendor API keys, from a file, an environment variable or the proxy's store. The proxy reloads a file
 //! periodically, and never prints a secret.
 //!
-//! A tenant is a customer with its own vendor credentials. They come either from a file with `{tenant}` in its path, or from
+//! A tenant's credentials come either from a file with `{tenant}` in its path, or from
 //! *connecting* the tenant, which means handing its secrets to the running proxy.
 
 use std::{

@@ -14,6 +14,10 @@
 //! of 41 s that is read as a timestamp lies in 1970, so the limit seems free. A timestamp that is read as a delay stops all calls
 //! for 55 years. This crate rejects both as [`implausible`](Problem::Implausible).
 //!
+//! A *preset* describes one vendor. Its *plans* are the vendor's tiers or products, each with its limits. Its
+//! *profile* has the rules for reading responses, and its *routes* give each proxied call its operation,
+//! subject and cost. [`tollgate_model`] defines the other terms.
+//!
 //! ```
 //! use std::time::Duration;
 //! use tollgate_model::LimitName;

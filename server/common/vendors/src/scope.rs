@@ -1,6 +1,6 @@
 //! Decides which calls a refusal applies to, from the matching refusal patterns and the exhausted limits.
 //!
-//! A refusal is a vendor's rate limit error, such as a 429. `Report::scope` lists the labels that another call
+//! `Report::scope` lists the labels that another call
 //! must share with the refused call to be affected. For example, `[Subject]` means calls with the same subject, and an empty list
 //! means all calls.
 //!

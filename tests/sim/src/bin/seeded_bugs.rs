@@ -1,8 +1,7 @@
 //! Checks that the simulator catches every seeded bug, and prints the checker that caught it. Run it with
 //! `just seeded-bugs`.
 //!
-//! A seeded bug is a deliberate fault in the product's code, which a `seeded_bug!` hook lets the simulator switch on. A seed
-//! is unrelated: it is the number from which a simulated run draws its random choices.
+//! A seed is unrelated to a seeded bug: it is the number from which a simulated run draws its random choices.
 
 use std::{process::ExitCode, sync::Mutex, thread};
 

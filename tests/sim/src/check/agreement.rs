@@ -3,7 +3,7 @@
 //! S8: nodes that applied the same entry have the same results and the same state, even after a snapshot or a
 //! restart. No term has two leaders.
 //!
-//! L5: nodes converge within 10 s after *healing*, the end of all faults. While clients are active, every node must have applied
+//! L5: nodes converge within 10 s after healing. While clients are active, every node must have applied
 //! the entries that any node had applied shortly before. At the end of the run, all states must be identical.
 //!
 //! `docs/reference/guarantees.md` defines L5 and S8.

@@ -120,7 +120,7 @@ pub(super) fn unchanged_definitions<'a>(
     definitions
 }
 
-/// The limit with this name, unless it is a *shadow* limit, which only counts and never denies.
+/// The limit with this name, unless it is a shadow limit.
 fn enforced_limit<'a>(resource: &'a Resource, name: &LimitName) -> Option<&'a Limit> {
     resource.limits.iter().find(|limit| limit.name == *name && !limit.shadow)
 }

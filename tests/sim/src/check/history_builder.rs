@@ -1,6 +1,6 @@
 //! Builds histories by hand, to test that each checker accepts valid runs and rejects invalid runs.
 //!
-//! A *history* records a run: the clients' requests and replies, and the log. The free functions below build its commands
+//! The free functions below build a history's commands
 //! and their results. For example:
 //!
 //! ```text

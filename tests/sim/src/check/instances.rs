@@ -5,7 +5,7 @@
 //!
 //! This checker also counts the creations and removals, which the log does not show.
 //!
-//! An instance is a resource that is created on demand from a template. An `InstanceList` has one node's instances at one log
+//! An `InstanceList` has one node's instances at one log
 //! index.
 //!
 //! `docs/reference/guarantees.md` defines S8.

@@ -49,7 +49,7 @@ struct OverfullInterval<'g, 'a> {
 
 type Definitions<'a> = BTreeMap<&'a ResourceName, &'a Resource>;
 
-/// The limit and the grants of each counter, by resource, limit name and scope value (such as a key or a consumer).
+/// The limit and the grants of each counter, by resource, limit name and scope value.
 type Counters<'a> = BTreeMap<(&'a ResourceName, &'a LimitName, Label), (&'a Limit, Vec<Debit<'a>>)>;
 
 /// Checks the history for the properties that this module describes.

@@ -5,8 +5,8 @@
 //! timestamps are exact. The rest compare the two.
 //!
 //! Labels such as S1 and L3 name safety and liveness guarantees. The log version selects the limiter's behaviour for
-//! each log entry, so some checkers apply only to certain versions. A *refusal* is a vendor's throttling response, such as
-//! HTTP 429, and the *pace* is the reduced rate that follows. *Cluster time* is the time that leaders write into the log.
+//! each log entry, so some checkers apply only to certain versions.
+//! *Cluster time* is the time that leaders write into the log.
 //!
 //! | file | property | evidence |
 //! |---|---|---|

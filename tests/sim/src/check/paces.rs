@@ -1,8 +1,7 @@
 //! Checks that only several refusals lower the pace, and only to about the rate that the vendor accepted. This is a part of
 //! guarantee S13, for log versions 4 and 5. [`halving`](super::halving) checks the earlier versions.
 //!
-//! A refusal is a throttling response from the vendor, such as HTTP 429. The pace is the reduced rate at which the limiter
-//! then grants permits. Lowering it takes at least four refused permits. Three of them must be independent, which means that
+//! Lowering the pace takes at least four refused permits. Three of them must be independent, which means that
 //! they are not retries of a call that had already failed.
 //!
 //! The check does not repeat the limiter's estimate of the accepted rate. It takes the lowest rate that any measurement could

@@ -108,7 +108,7 @@ fn check_wait_is_obeyed<'a>(log: &CallLog<'a>, refusal: &Refusal<'a>, verdict: &
 
 fn check_denial_has_a_reason(denied: &DeniedRequest, refusals: &[Refusal], verdict: &mut Verdict) {
     let (key, held_calls) = match denied.reason {
-        // A pace is a reduced rate. This pace follows an open circuit, which the `keys` checker verifies.
+        // This pace follows an open circuit, which the `keys` checker verifies.
         DenialReason::Paced { pace, .. } if pace.cause == Some(PaceCause::Outage) => return,
         DenialReason::Paused { key, calls, .. } | DenialReason::Paced { key, calls, .. } => (key, calls),
         _ => return,

@@ -36,7 +36,7 @@ const MARKED_WITHIN: Nanos = Nanos::from_secs(7);
 /// Extra time for the leader's timer to fire, and for a request to get from the queue into the log.
 const SLACK: Nanos = Nanos::from_secs(1);
 
-/// How long after the last injected fault has ended (*healed*) the leader can rely on heartbeats again.
+/// How long after healing the leader can rely on heartbeats again.
 const RECOVERY_TIME: Nanos = Nanos::from_secs(5);
 
 /// A command, with the leader that proposed it and the time at which it did.

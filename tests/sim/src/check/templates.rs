@@ -1,5 +1,4 @@
 //! Checks that a name that a template matches behaves like a defined resource, whether or not its instance exists.
-//! For example, the template `crm/*` creates the instance `crm/acme` at the first request for that name.
 //!
 //! * A request for that name never fails because the resource is unknown.
 //! * Every grant shows the amounts of the latest definition.
@@ -160,8 +159,8 @@ fn last_applied_index(history: &History, node: NodeId, at: Nanos) -> u64 {
     applied.max(restored.map(|restored| restored.index)).unwrap_or_default()
 }
 
-/// Counts the kinds of change that the run covered. An override is a resource that matches a template but has its own
-/// definition. A template is "inside another" if a wider template matches its names too.
+/// Counts the kinds of change that the run covered.
+/// A template is "inside another" if a wider template matches its names too.
 fn count_change(step: &Step, change: &Change, verdict: &mut Verdict) {
     let replaces_definition = change.redefines(change.name).is_some();
     let case = match (step.command, change.name.is_template()) {

@@ -4,7 +4,7 @@
 //! passed in. [`Client::wake`] runs the tasks that are due, and returns the messages for the simulation to send. Replies and
 //! timeouts schedule further tasks: after a grant, for example, a renewal, a vendor call or a release.
 //!
-//! Some clients are workers of a *fleet*: they all call one simulated vendor account, and report its responses.
+//! Some clients are workers of the [`fleet`](crate::fleet).
 
 mod mixed_calls;
 mod replies;

@@ -15,7 +15,7 @@ impl Client {
         let id = has_id.then(|| format!("c{}-{}", self.number, self.request_count));
         let id = self.draw_request_id_in_session().or(id);
 
-        // A fleet is a group of workers that call one vendor account. Each repeats its job. Other clients send random requests.
+        // Each worker of the fleet repeats its job. Other clients send random requests.
         if let Some(job) = &self.job {
             let request = job.request(id.and_then(|id| RequestId::new(&id).ok()));
             let request = Acquire { call_id: self.vendor_calls.take_next_retry(), ..request };

@@ -1,7 +1,6 @@
 //! Faults that change the cluster's members, including data loss, after which the operator replaces a node.
 //!
-//! The *founders* are the cluster's original members. An *incarnation* is the random number that identifies a node's data
-//! directory. `Simulation::removals` has the members that the operator has been asked to remove.
+//! `Simulation::removals` has the members that the operator has been asked to remove.
 
 use tollgate_replica::{
     machine::Machine,

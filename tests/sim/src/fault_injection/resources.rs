@@ -1,6 +1,6 @@
 //! Faults in which the operator changes a resource while clients use it.
 //!
-//! Some faults need the scenario's *fleet*: workers that saturate a resource of their own, and report the vendor's responses.
+//! Some faults need the scenario's [`fleet`](crate::fleet).
 
 use tollgate_limiter::*;
 

@@ -1,7 +1,4 @@
 //! The instances of templates that a node has. Only a simulation can see them.
-//!
-//! An instance is a resource that a template such as `crm/*` creates on demand. An override matches a template, but has its
-//! own definition.
 
 use std::collections::BTreeMap;
 

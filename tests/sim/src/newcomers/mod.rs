@@ -1,8 +1,7 @@
 //! Simulates clusters whose nodes choose their own ids. A machine with an empty disk runs the real discovery protocol,
 //! [`Newcomer`], and becomes a [`Node`](crate::node::Node) when it has its id. No operator changes the members.
 //!
-//! The founders are the machines that form the cluster: hosts 1 to `scenario.voters`. An [`Incarnation`] is a
-//! disk's random id, which changes when the disk is wiped.
+//! The founders are the machines that form the cluster: hosts 1 to `scenario.voters`.
 //!
 //! [`rounds`] carries the discovery messages, and [`wipes`] wipes disks. This file checks the invariants:
 //!

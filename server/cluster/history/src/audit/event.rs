@@ -86,7 +86,7 @@ pub enum Action {
     ReplaceMember(#[n(0)] u64, #[n(1)] u64),
 }
 
-/// A change to a resource. A key is one of its vendor API keys, and an empty key stands for the whole resource.
+/// A change to a resource. An empty key stands for the whole resource.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ResourceAction {
     /// The resource was created.

@@ -1,7 +1,6 @@
 //! Tests of the cluster-wide bounds on permits, leases and the memory of counters.
 //!
-//! In tests, the bounds are 1,000 leases, 16 MiB of counters, and 1,000 *settleable* permits: permits without a lease, which are
-//! stored so that a release can correct their cost. Permit ids count up from 1.
+//! In tests, the bounds are 1,000 leases, 16 MiB of counters, and 1,000 settleable permits. Permit ids count up from 1.
 
 mod tokens;
 

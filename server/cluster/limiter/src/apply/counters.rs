@@ -78,7 +78,7 @@ pub(super) const COUNTER_MEMORY_FULL: CommandError =
 
 impl Limiter {
     /// Checks that there is memory for the new counters that a grant needs, and drops idle counters if there is not. If a shadow
-    /// limit (counted but not enforced) gets no counter, the request is granted without being counted there.
+    /// limit gets no counter, the request is granted without being counted there.
     ///
     /// Each demand is the amount that the request needs from one counter of one limit.
     pub(super) fn admit_counters(

@@ -118,7 +118,7 @@ pub struct Limiter {
     /// The access tokens. Omitted from the encoding until the first token is created.
     #[cbor(n(11), default, skip_if = "Tokens::none_ever_created")]
     tokens: Tokens,
-    /// The last permit that was granted before [`LogVersion::TEAMS`] introduced groups of access tokens, if there was one.
+    /// The last permit that was granted before [`LogVersion::TEAMS`] introduced teams, if there was one.
     #[n(12)]
     last_before_teams: Option<PermitId>,
     /// The last token that was created before [`LogVersion::TEAMS`], if there was one.
@@ -164,7 +164,7 @@ pub struct Totals {
 }
 
 impl Limiter {
-    /// Creates a limiter without resources. The log version selects how commands behave where Tollgate versions differ.
+    /// Creates a limiter without resources.
     pub fn new(log_version: LogVersion) -> Limiter {
         Limiter { log_version, ..Limiter::default() }
     }
@@ -177,7 +177,7 @@ impl Limiter {
 
     /// Raises the log version for all later commands. A lower version is ignored.
     pub fn raise_log_version(&mut self, log_version: LogVersion) {
-        // Remember which permits and access tokens were created before teams (groups of access tokens) existed.
+        // Remember which permits and access tokens were created before teams existed.
         if self.log_version < LogVersion::TEAMS && log_version >= LogVersion::TEAMS {
             self.last_before_teams = (self.permits_granted > 0).then_some(PermitId(self.permits_granted));
             self.last_token_before_teams = self.tokens.last_created();
@@ -353,7 +353,6 @@ impl Limiter {
 
     /// Encodes the whole state into an infallible sink. A background writer can pause inside the sink.
     pub fn encode_into<W: Write<Error = Infallible>>(&self, sink: W) {
-        // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
         let snapshot = if crate::seeded_bug!("snapshot-forgets-request-ids") {
             &Limiter { request_ids: RequestIds::default(), ..self.clone() }
         } else {

@@ -168,7 +168,6 @@ impl FirstRequestWindowCounter {
     /// Records that a worker has reported the outcome of the call that `position` identifies. If it was the window's first call,
     /// the counter stops presuming that it reached the vendor, and relies on reports instead.
     pub(super) fn note_report(&mut self, position: DebitPosition) {
-        // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
         if self.was_opened_by(position) && !crate::seeded_bug!("failed-first-call-is-presumed") {
             self.unreported_first_call = None;
         }

@@ -1,7 +1,6 @@
 //! A counter for any kind of rate limit. Dispatches each operation to the implementation for that kind.
 //!
-//! Throughout, `params` holds the limit's definition and the *dispatch tolerance*: the longest time from a grant until its call
-//! reaches the vendor. A fixed window's *anchor* says where its windows begin, such as at midnight or with the first request.
+//! Throughout, `params` holds the limit's definition and the dispatch tolerance. A fixed window's *anchor* says where its windows begin, such as at midnight or with the first request.
 
 mod arrival;
 mod turn;
@@ -136,7 +135,6 @@ impl RateCounter {
     /// the counter.
     pub fn correct(&mut self, params: CounterParams, debit: &mut Debit, amount: u64, now: Stamp) {
         if amount < debit.amount {
-            // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
             let refund_factor = if crate::seeded_bug!("double-credit") { 2 } else { 1 };
             let surplus = (debit.amount - amount) * refund_factor;
             dispatch!(self, params, |counter, kind_params| counter.refund(

@@ -92,7 +92,6 @@ impl Params<'_> {
 
     /// The time at which sub-bucket `index` expires, so that its calls stop counting.
     fn counts_until(&self, index: u64) -> ClusterTime {
-        // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
         let next_index =
             if crate::seeded_bug!("sub-bucket-too-few") { index } else { index.saturating_add(1) };
         let end = ClusterTime(next_index.saturating_mul(self.width_ns()));

@@ -91,7 +91,6 @@ impl Params<'_> {
 impl TokenBucketCounter {
     /// Sets whether the bucket keeps back capacity for calls that reach the vendor late.
     pub(super) fn expect_late_calls(&mut self, expects: bool) {
-        // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
         let expects = expects && !crate::seeded_bug!("no-room-for-late-calls");
         if !expects {
             self.refilled = None;

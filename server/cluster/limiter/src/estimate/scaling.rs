@@ -1,6 +1,6 @@
 //! Scales up a resource's limits, so that the duration of a large job can be estimated in few simulation steps. For example, 10
 //! calls per second become 1,000 calls per 100 seconds, and many calls are granted as one request (a *chunk*). Each limit is
-//! scaled until the work spans at most [`CHUNKS`] windows. Shadow limits, which are not enforced, are omitted. So are
+//! scaled until the work spans at most [`CHUNKS`] windows. Shadow limits are omitted. So are
 //! concurrency limits, which `slots.rs` simulates.
 //!
 //! A window that is k times as large and k times as long has the same sustained rate, and so does a bucket that is enlarged to
@@ -9,9 +9,6 @@
 //! If several limits delay the calls in turn, the result also depends on the size of the bursts that one limit passes to another.
 //! To keep those in proportion, limits with many windows in the work are scaled by the same factor. The remaining error is
 //! several percent.
-//!
-//! A [`CallGroup`] is a number of identical calls in the work. The *dispatch tolerance* is the longest time from a grant until its
-//! call reaches the vendor.
 
 use super::{CHUNKS, HORIZON, call_group::CallGroup};
 use crate::{

@@ -1,6 +1,6 @@
 //! Simulates a planned job (the *work*) on a copy of its resource, so that `Limiter::estimate` can say how long the job takes.
 //!
-//! A *group* is a number of identical vendor calls. To save steps, its calls are granted in *chunks*: many calls that are merged
+//! To save steps, the calls of a `CallGroup` are granted in *chunks*: many calls that are merged
 //! into one permit request. The copy's limits are *scaled* so that a chunk fits: 10 calls per second may become 1,000 calls per
 //! 100 seconds, which is the same sustained rate (`scaling.rs`).
 //!

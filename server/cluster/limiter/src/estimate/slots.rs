@@ -113,7 +113,7 @@ impl SlotPool {
     }
 }
 
-/// When calls can next use the vendor credential `key`. `None` if it stays blocked until an operator acts.
+/// When calls can next use `key`. `None` if it stays blocked until an operator acts.
 ///
 /// An empty `key` gives `now`. A pause of the whole resource is ignored here, because the simulated limiter enforces it.
 fn key_usable_at(state: &ResourceState, key: &Label, now: ClusterTime) -> Option<ClusterTime> {
@@ -135,7 +135,7 @@ struct SlotHolders {
     other_reserves: Vec<BudgetSlots>,
 }
 
-/// A budget's ceiling (maximum slots) or reserve (guaranteed slots), and the sorted times at which its held slots become free.
+/// A budget's ceiling or reserve, and the sorted times at which its held slots become free.
 struct BudgetSlots {
     slots: u64,
     ends: Vec<ClusterTime>,

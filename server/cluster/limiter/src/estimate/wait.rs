@@ -1,7 +1,6 @@
 //! Computes how long simulated calls must wait, and which bottleneck delays them.
 //!
-//! This is part of estimating a job's duration (`simulation.rs`). A *group* is a number of identical vendor calls. They are
-//! granted in batches, called *chunks*, and each chunk is simulated as one permit request.
+//! This is part of estimating a job's duration (`simulation.rs`).
 //!
 //! A chunk needs room in two places. `scaled_limiter` has the rate limits, scaled up so that a chunk fits at the same sustained
 //! rate. Each of the `pools` has the slots of one concurrency limit.

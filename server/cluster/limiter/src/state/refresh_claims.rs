@@ -16,7 +16,7 @@ const CHECKED_PER_CLAIM: usize = 4;
 pub(crate) struct RefreshClaims {
     #[n(0)]
     by_grant: CowMap<u64, NewestVersion>,
-    /// The number of stored grants of each team (group of Tollgate access tokens), for enforcing its quota.
+    /// The number of stored grants of each team, for enforcing its quota.
     #[n(1)]
     grants_per_team: CowMap<TokenId, u64>,
 }

@@ -1,4 +1,4 @@
-//! A template, such as `crm/*`, is a definition from which resources (instances) are created on demand. This module merges the
+//! Merges the
 //! gauges of all instances into their template's gauges, so that the number of Prometheus series does not grow with the
 //! instances.
 //!

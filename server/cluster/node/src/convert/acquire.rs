@@ -75,7 +75,7 @@ impl AcquireParser {
     }
 }
 
-/// Copies `acquire`, and sets its request id. The id is scoped to the caller's team (a group of access tokens). Otherwise a caller
+/// Copies `acquire`, and sets its request id. The id is scoped to the caller's team. Otherwise a caller
 /// could obtain another team's permit by sending the same id.
 fn with_request_id(acquire: &Acquire, id: RequestId) -> Arc<Acquire> {
     let scoped_id = match acquire.team {

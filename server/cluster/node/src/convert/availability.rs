@@ -1,6 +1,6 @@
 //! Parses requests that pause and resume resources, or change the states of keys.
 //!
-//! A key is one of a resource's API keys. To pause or resume, an empty key stands for the whole resource. Each parser collects
+//! To pause or resume, an empty key stands for the whole resource. Each parser collects
 //! its errors in `Fields`: an invalid field yields `None`, and `finish` then returns all errors.
 
 use tollgate_definitions::{

@@ -1,7 +1,4 @@
 //! Converts the current usage of budgets and consumers into wire types.
-//!
-//! A consumer is a named user of a resource, such as a sync job. A budget gives a group of consumers a guaranteed part of a limit
-//! (the reserve) and a maximum (the ceiling).
 
 use tollgate_definitions::message::duration;
 use tollgate_limiter::{BudgetFigures, BudgetUse, ConsumerFigures, ConsumerUse};

@@ -14,7 +14,7 @@ use tollgate_replica::call::{ReplicaError, Reply};
 use super::decision;
 use crate::status::Failure;
 
-/// Parses the request's coalesce key, if it has one. Requests with the same coalesce key share the result of one vendor call.
+/// Parses the request's coalesce key, if it has one.
 pub fn coalesce_key(fields: &mut Fields, request: &v1::AcquirePermitRequest) -> Option<CoalesceKey> {
     if request.coalesce_key.is_empty() {
         return None;

@@ -1,4 +1,4 @@
-//! Converts the messages about deferred calls: vendor calls that a proxy stores and sends later. A dead letter is a deferred call
+//! Converts the messages about deferred calls. A dead letter is a deferred call
 //! that the proxy has given up on. It is `unknown` if the vendor may have performed it, and otherwise `failed`.
 //! An import is a group of deferred calls whose consumer name starts with `import/`.
 //!

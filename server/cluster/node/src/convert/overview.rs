@@ -1,6 +1,6 @@
 //! Parses the status reports that proxies send to the cluster, and their claims of OAuth refresh tokens.
 //!
-//! A report has one entry for each upstream, which is a vendor API that the proxy forwards calls to. An entry can list dead
+//! A report has one entry for each upstream. An entry can list dead
 //! letters (stored calls that the proxy gave up on), bulk imports, and failing tenants (customer accounts without an OAuth access
 //! token). The leader keeps the reports in memory, so their lists and texts have size limits.
 //!

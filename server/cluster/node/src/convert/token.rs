@@ -34,7 +34,7 @@ fn parse_token(fields: &mut Fields, wire: v1::Token, hash: SecretHash, now: Wall
         0 => Token::SHARE_PERCENT_DEFAULT,
         stated => fields.within("share_percent", stated.into(), 1..=100) as u32,
     };
-    // A team is a group of tokens that share their permits. `None` stands for the default team, which has the token's own name.
+    // `None` stands for the default team, which has the token's own name.
     let has_default_team = wire.team.is_empty() || wire.team == wire.name;
     let team = if has_default_team { None } else { fields.name("team", TokenName::new(&wire.team)) };
 

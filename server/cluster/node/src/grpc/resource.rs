@@ -339,7 +339,7 @@ impl Resources {
 /// Builds the command that replaces `current` with `resource`. `generation` is the version that the client has read.
 fn update_command(current: Option<Box<StoredResource>>, resource: Resource, generation: u64) -> Command {
     match current {
-        // A resource that was created from a template has no definition of its own. So send a create command, whose
+        // An instance has no definition of its own. So send a create command, whose
         // definition overrides the template for this resource.
         Some(current) if current.template.is_some() && current.generation == generation => {
             Command::from(resource)

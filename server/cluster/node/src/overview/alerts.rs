@@ -1,7 +1,7 @@
 //! Finds the alerts in a snapshot of all resources and proxies.
 //!
 //! This file gathers the facts about each resource for `ListAlerts`. `tollgate_presentation::alerts` decides which facts raise an
-//! alert. A template such as `hubspot/*` has one instance per tenant, such as `hubspot/acme`.
+//! alert.
 //!
 //! A resource is *stopped* while it grants nothing. A *pause* is one cause of that. A *quota* is a limit for a day or longer.
 

@@ -1,6 +1,6 @@
 //! Summarises the instances of a template: their totals, and the few that an operator should look at first.
 //!
-//! A template such as `hubspot/*` creates one resource per tenant, called an instance. The overview shows this summary in the
+//! The overview shows this summary in the
 //! template's row instead of listing every instance.
 
 use std::cmp::Reverse;

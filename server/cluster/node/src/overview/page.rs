@@ -1,7 +1,7 @@
 //! Selects a page of the overview from a snapshot of all resources, by the request's filters and its token's
 //! permissions.
 //!
-//! A template such as `hubspot/*` has one instance per tenant, such as `hubspot/acme`. If the template is listed, its instances are
+//! If a template is listed, its instances are
 //! folded into its row. The rows are then sorted by urgency, and only the rows on the requested page are built in full.
 
 use std::collections::BTreeMap;

@@ -2,9 +2,6 @@
 //!
 //! Building a resource's row, with its explanation, costs far more than checking that the resource needs no attention. So most rows
 //! are built lazily, when a page first shows them.
-//!
-//! An instance is a resource that was created for one tenant from a template: `hubspot/acme` from `hubspot/*`. An upstream is a
-//! proxy's route to one resource. Deferred calls are vendor calls that a proxy has stored to send later.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -258,7 +255,7 @@ impl RowSource {
         }
     }
 
-    /// The utilization of the fullest counter. Ignores shadow limits, which are counted but not enforced.
+    /// The utilization of the fullest counter. Ignores shadow limits.
     fn used_millionths(&self, figures: &ResourceFigures) -> u128 {
         let Some(definition) = self.resources.definition(&figures.name) else { return 0 };
         let mut largest = 0;

@@ -1,4 +1,4 @@
-//! Checks the invariants of a wait line (the requests that one limit blocks), for tests.
+//! Checks the invariants of a wait line, for tests.
 
 use super::*;
 

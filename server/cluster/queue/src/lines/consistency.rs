@@ -1,4 +1,4 @@
-//! Checks the invariants of a resource's wait lines (one for each limit that blocks requests), for tests.
+//! Checks the invariants of a resource's wait lines, for tests.
 
 use super::*;
 
@@ -55,7 +55,7 @@ impl Lines {
         flows
     }
 
-    /// The flows (groups of similar requests) that are scheduled for an extra check against the limits, each with its first
+    /// The flows that are scheduled for an extra check against the limits, each with its first
     /// request.
     pub fn rechecks(&self) -> impl Iterator<Item = (FlowId, Arrival)> {
         self.pending_checks.iter().filter_map(|(Urgency { arrival, .. }, check)| match check {

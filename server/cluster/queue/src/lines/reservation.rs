@@ -3,8 +3,8 @@
 //! If a request reaches the front of one limit's wait line and another limit briefly blocks it, it reserves a place in both
 //! lines. More urgent requests still overtake it, until it has waited for the resource's `ageing` time.
 //!
-//! That request is the reservation's *holder*. A *flow* is a group of waiting requests with the same consumer, priority and
-//! limits. Only its first request waits in a line, so both the flow and the `Arrival` (the position in the order of arrival)
+//! That request is the reservation's *holder*.
+//! Only a flow's first request waits in a line, so both the flow and the `Arrival`
 //! identify the holder.
 
 use tollgate_limiter::{Line, Priority};

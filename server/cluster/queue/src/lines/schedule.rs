@@ -1,8 +1,7 @@
 //! Schedules when the next request of each wait line is checked against the limits: when the limit that blocks the line is
 //! expected to have room, and when something changes.
 //!
-//! A wait line holds the requests that one limit or other obstacle blocks. A budget is a group of consumers with its own share of
-//! a limit. A key is one of the resource's vendor API keys, and an empty key stands for any key.
+//! An empty key in a line stands for any key.
 //!
 //! A request is identified by its `arrival`. One request may hold a *reservation*: a place in several lines at once. If another
 //! request overtakes it, the reservation is weakened, and blocks only lower priorities.
@@ -175,7 +174,6 @@ fn any_key_line_of(line: &Line) -> Option<Line> {
 /// Whether two lines are equal apart from their budgets.
 fn have_same_obstacle(line: &Line, other: &Line) -> bool {
     match (line, other) {
-        // A gate is a pause, an inactive key, or a budget outside its scheduled hours.
         (Line::Gate { key, .. }, Line::Gate { key: other_key, .. }) => key == other_key,
         (
             Line::Limit { limit, scope_value, .. },

@@ -7,7 +7,7 @@ use crate::{WaiterId, WaitingQueue, arrival::Arrival, flow::FlowId, waiter_count
 impl<C> WaitingQueue<C> {
     /// Rebuilds each index from the waiters, and compares it with the stored index.
     pub(super) fn check(&self) {
-        // A flow is a group of similar requests. A request belongs to one flow at each resource that it accepts.
+        // A request belongs to one flow at each resource that it accepts.
         let mut members: BTreeMap<(FlowId, Arrival), WaiterId> = BTreeMap::new();
         let mut deadlines = BTreeSet::new();
         let mut by_request_id = BTreeSet::new();

@@ -1,6 +1,4 @@
 //! A leader's limiter and its queue, with the invariants that must hold after every event.
-//!
-//! The queue groups similar requests into *flows*. A blocked flow waits in the *line* of its obstacle, such as an exhausted limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -251,7 +249,7 @@ impl SimulatedLeader {
         assert!(can_progress, "deadlock: {resource_queue:?}");
     }
 
-    /// Rebuilds the flows (groups of similar requests), because a vendor's refusal can change which requests are similar.
+    /// Rebuilds the flows, because a vendor's refusal can change which requests are similar.
     /// Regrouping frees no capacity, so a request that leaves the queue now reveals a lost wake-up.
     fn assert_regrouping_grants_nothing(&mut self) {
         if self.proposal_in_flight.is_some() {

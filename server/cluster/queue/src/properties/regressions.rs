@@ -1,6 +1,6 @@
 //! Regression tests: sequences of events in which a request waited that could have been granted.
 //!
-//! Each test's comment describes the bug that it guards against. A *line* holds the requests that one limit blocks. A request
+//! Each test's comment describes the bug that it guards against. A request
 //! *yields* if it fits the limit, but must let another request go first. A *backdated* grant, which `catch_up` makes, uses
 //! capacity that became available between two log entries.
 

@@ -5,7 +5,7 @@
 //! that request. The similar requests that follow it (its flow) move with it.
 //!
 //! A request that needs two limits may *reserve places* in both lines, which normally hold back only lower priorities. Only one
-//! request of a resource has such a *reservation*. It is unrelated to a budget's *reserve*, which is a guaranteed share of a limit.
+//! request of a resource has such a *reservation*. It is unrelated to a budget's reserve.
 
 use tollgate_limiter::{Line, Nanos, Obstacle, Passage, Priority};
 

@@ -1,7 +1,7 @@
 //! The request that the queue is checking, and how it is ranked against the other requests in each wait line.
 //!
-//! A *flow* is a group of similar requests that are served in order of arrival. A request's *passages* list the capacity that it
-//! would use, each with the line that waits for that capacity. A *key* is one of the resource's API keys, and an empty key in a
+//! A request's *passages* list the capacity that it
+//! would use, each with the line that waits for that capacity. An empty key in a
 //! line means any key.
 
 use std::{cmp::Reverse, sync::Arc};
@@ -76,7 +76,6 @@ impl Candidate {
     /// they would do more: after it has waited for the `ageing` time, or has missed a permit because of a second limit
     /// (`lost_turn`).
     pub(super) fn may_reserve_places(&self, lost_turn: bool) -> bool {
-        // `seeded_bug!` is false in normal operation. Tests can switch it on to prove that they detect the resulting starvation.
         !seeded_bug!("one-place-at-a-time")
             && (self.is_aged || lost_turn || self.key.priority > Priority::Low)
     }

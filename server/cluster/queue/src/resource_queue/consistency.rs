@@ -3,7 +3,7 @@
 use super::{blocking::RECHECK_AFTER, *};
 
 impl ResourceQueue {
-    /// Rebuilds each index from the flows (groups of similar requests), and asserts that it equals the stored index.
+    /// Rebuilds each index from the flows, and asserts that it equals the stored index.
     pub fn check(&self) {
         self.lines.check_all();
         let mut in_lines = BTreeMap::new();
@@ -31,7 +31,7 @@ impl ResourceQueue {
         assert_eq!(self.lines.new_flows(), new_flows);
     }
 
-    /// The first request of every flow (group of similar requests) that is in a wait line, with that line and whether the request
+    /// The first request of every flow that is in a wait line, with that line and whether the request
     /// is next in it.
     pub fn heads_in_lines(&self) -> impl Iterator<Item = (&Line, Candidate, bool)> {
         self.flows.iter().filter_map(|(id, flow)| {

@@ -82,8 +82,8 @@ impl<C> WaitingQueue<C> {
         }
 
         // Only other waiters block the request. Name the resource whose line is checked again first.
-        // `alternative` is 0 for the request's own resource, and counts its fallback resources from 1. At each resource, the
-        // request belongs to a flow (a group of similar requests), which waits in the line of the obstacle that blocks it.
+        // At each resource, the
+        // request belongs to a flow, which waits in the line of the obstacle that blocks it.
         let mut soonest: Option<Denial> = None;
         for (alternative, flow) in acquire.choices().zip(&queued.flows) {
             let Some(request) = acquire.choice(alternative) else { continue };

@@ -10,7 +10,7 @@ const SUFFIX: &str = "-spread";
 const COST_MAX: u64 = 10;
 
 /// Scales each bucket whose window the file has changed, unless the file also changes the bucket. Otherwise the bucket would
-/// still enforce the preset's old amount. If the window is in shadow mode (counted but not enforced), or is no longer a fixed
+/// still enforce the preset's old amount. If the window is in shadow mode, or is no longer a fixed
 /// window, the bucket is put in shadow mode.
 pub fn rescale_buckets(mut limits: Vec<Limit>, preset: &[Limit]) -> Vec<Limit> {
     let merged = limits.clone();

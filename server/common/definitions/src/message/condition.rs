@@ -1,5 +1,4 @@
-//! Converts a vendor's current condition to messages: the state of its circuits, the calls that it has refused, and its pace, which
-//! is a temporarily reduced rate of permits.
+//! Converts a vendor's current condition to messages: the state of its circuits, the calls that it has refused, and its pace.
 
 use tollgate_model::{
     CallOutcome, CallScope, CircuitState, CircuitStatus, PaceCause, PaceStatus, Refusals, RefusedCalls,

@@ -80,7 +80,7 @@ fn read_resource(fields: &mut Fields, wire: v1::Resource) -> Option<Resource> {
     })
 }
 
-/// Reads the settings for the instances of a template such as `hubspot/*`. If an ordinary resource has such settings, they are
+/// Reads the settings for the instances of a template. If an ordinary resource has such settings, they are
 /// returned too, so that validation can reject them.
 fn read_instance_rules(fields: &mut Fields, wire: &v1::Resource) -> Option<InstanceRules> {
     let is_template = visible(&wire.name).ends_with('*');
@@ -99,7 +99,7 @@ fn read_operation_cost(fields: &mut Fields, path: &str, wire: &v1::OperationCost
     Some(OperationCost { operation, cost: wire.cost })
 }
 
-/// The default dispatch tolerance, which is the time allowed between a grant and the call's arrival at the vendor. It is a
+/// The default dispatch tolerance. It is a
 /// twentieth of the shortest window, between 200 ms and 500 ms. A program's first call needs the 200 ms. The tolerance never
 /// exceeds a quarter of the window, because little of the window would remain usable.
 fn default_tolerance(limits: &[Limit]) -> Nanos {

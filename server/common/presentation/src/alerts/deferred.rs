@@ -1,4 +1,4 @@
-//! Builds the alerts about deferred calls, which wait in a proxy's store to be sent later: a paused backlog, a finished import,
+//! Builds the alerts about deferred calls: a paused backlog, a finished import,
 //! and *dead letters*, which are calls that have failed permanently or whose outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};

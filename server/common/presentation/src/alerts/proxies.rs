@@ -111,7 +111,7 @@ fn unhealthy_proxy_alert(address: &str, upstream: &ProxyUpstream, served: &BTree
     ))
 }
 
-/// The alert for the fullest store. Between the two thresholds it is *fading*: it stays open, but does not newly open.
+/// The alert for the fullest store. Between the two thresholds it is fading.
 fn full_store_alert(proxies: &[ProxyOverview]) -> Option<Alert> {
     let (percent, address) =
         upstreams(proxies).map(|(address, upstream)| (store_used_percent(upstream), address)).max()?;

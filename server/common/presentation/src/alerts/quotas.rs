@@ -176,7 +176,7 @@ pub fn quota_alerts(resource: &str, quotas: &[&Quota], traffic: &Traffic) -> Vec
 }
 
 /// Builds an alert for each level that a quota has reached or is close to. For a template, `instances` has each tenant's quota,
-/// and the fullest decides. An alert just below its threshold is *fading*: it stays open, but does not newly open.
+/// and the fullest decides. An alert just below its threshold is fading.
 fn counter_alerts(resource: &str, instances: &[&Quota], traffic: &Traffic) -> Vec<Alert> {
     let Some(quota) = instances.iter().max_by(|one, other| one.percent().total_cmp(&other.percent())) else {
         return Vec::new();

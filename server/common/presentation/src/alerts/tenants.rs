@@ -1,4 +1,4 @@
-//! Builds the alerts of a template, such as `crm/*`, which has one instance for each tenant (customer). One alert counts all
+//! Builds the alerts of a template. One alert counts all
 //! affected tenants, and names none of them.
 
 use std::collections::BTreeMap;

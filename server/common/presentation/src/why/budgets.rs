@@ -1,5 +1,5 @@
-//! Explains how budgets block requests. A budget gives a group of consumers a part of a limit. It blocks its own consumers
-//! outside its schedule or at its ceiling (maximum), and blocks other consumers from using its reserve (guaranteed amount).
+//! Explains how budgets block requests. A budget blocks its own consumers
+//! outside its schedule or at its ceiling, and blocks other consumers from using its reserve.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
-//! Explains why permits are granted slowly. After a vendor has refused calls or failed, the cluster sets a *pace*: a reduced rate
-//! that rises again over time. A pace applies to a resource, to one API key, or to a group of calls such as one operation.
+//! Explains why permits are granted slowly. After a vendor has refused calls or failed, the cluster sets a pace. A pace applies to a resource, to one API key, or to a group of calls such as one operation.
 
 use tollgate_proto::v1::{GetResourceUsageResponse, Pace, PaceCause, Pause, Refusals, RefusedCalls};
 

@@ -1,7 +1,7 @@
 //! Writes the sentences of `tollgate resource why` about pauses, unusable API keys, open circuit breakers, and rates that were
 //! reduced because of the vendor's responses. Each sentence is an `Obstacle`: one reason why requests wait.
 //!
-//! A *condition* holds the circuit breaker and the *pace* (reduced rate) of one key or, if its key is empty, of the resource.
+//! A *condition* holds the circuit breaker and the pace of one key or, if its key is empty, of the resource.
 
 use tollgate_proto::v1::{
     Circuit, CircuitState, GetResourceUsageResponse, KeyState, Outcome, Pause, Resource, VendorCondition,

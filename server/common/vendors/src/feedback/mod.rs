@@ -7,8 +7,7 @@
 //! | outcome | For the limiter: how the call ended, such as `Ok` or `Throttled`. |
 //! | answer | For the limiter: the report's figures, bounded in size. |
 //! | verdict | For the client: whether the vendor performed the call, and why it failed. This decides about a retry. |
-//! | blame | For the client: whether the key (the vendor credential) or the call itself has caused a client error. |
-//! | preset | The description of one vendor's API, which says how to read its responses. |
+//! | blame | For the client: whether the key or the call itself has caused a client error. |
 
 mod parsed_response;
 

@@ -1,7 +1,4 @@
 //! Checks the rules of a preset that go beyond a single value.
-//!
-//! A *preset* describes one vendor. Its *plans* are the vendor's tiers or products, each with its limits. Its *profile* has the
-//! rules for reading responses, and its *routes* give each proxied call its operation, subject and cost.
 
 use std::{collections::BTreeSet, slice};
 

@@ -1,6 +1,6 @@
 //! The set of presets by vendor, both built-in and added by the user.
 //!
-//! A *preset* describes one vendor's limits and responses. A *plan* is one of that vendor's tiers or products. A preset's
+//! A preset's
 //! `[usage]` table says how the vendor reports LLM tokens.
 
 use std::{

@@ -1,7 +1,6 @@
 //! Finds the error codes of a response with a preset, and the refusals that a successful batch or stream contains.
 //!
-//! A [`Report`] holds what one response says about the vendor's limits. A *refusal* is a response that rejects a call because of
-//! a limit, which sets `Report::limited`. `Report::is_partial` means that the vendor may have performed the rest of the call.
+//! A [`Report`] holds what one response says about the vendor's limits. A refusal sets `Report::limited`. `Report::is_partial` means that the vendor may have performed the rest of the call.
 
 use jiff::Timestamp;
 
@@ -109,7 +108,6 @@ impl Preset {
                         inner.push(report);
                     }
                 }
-                // An excerpt is a JSON value that is cut down to `fields`.
                 Piece::Excerpt(event) if reader.is_event_stream() => {
                     let report = self.read_one(status, headers, event.to_string().as_bytes(), received_at);
                     if report.is_refusal_or_known_error() {

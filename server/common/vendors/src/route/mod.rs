@@ -1,8 +1,6 @@
 //! Routes map an HTTP call to its operation, subject and cost. Both presets and the proxy's configuration have routes.
 //!
-//! The operation names the kind of call, and the subject names what the call is about, such as a chat channel. Limits use both
-//! labels to select the calls that they count. A dimension is a unit other than requests, such as credits. A preset is Tollgate's
-//! built-in description of one vendor.
+//! Limits use the operation and the subject to select the calls that they count.
 //!
 //! ```toml
 //! [[route]]

@@ -1,7 +1,4 @@
 //! The settings that a route gives to its calls, such as their cost, their caching, and whether they may be repeated.
-//!
-//! A *route* matches calls by method and path. A *preset* describes one vendor's API. A *dimension* is a unit that a limit counts
-//! instead of the plain cost, such as LLM tokens.
 
 use std::{sync::Arc, time::Duration};
 

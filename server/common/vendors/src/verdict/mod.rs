@@ -4,7 +4,7 @@
 //!
 //! It takes three steps, and returns their results together as a [`Judgement`]:
 //!
-//! 1. Read the response with the rules of the route and of the preset, whose rules for responses are called its *profile*. The
+//! 1. Read the response with the rules of the route and of the preset's profile. The
 //!    resulting [`Report`] has what the vendor said about its limits, and the cause of an error ([`Blame`]) if that is known.
 //! 2. Derive the verdict on the whole response.
 //! 3. Correct the verdict for single records. For example, a 200 to a write starts as a success, and becomes

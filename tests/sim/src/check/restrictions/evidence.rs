@@ -1,4 +1,4 @@
-//! Checks that enough vendor calls had failed to justify each restriction (a pause, a lower rate or fewer slots). A call
+//! Checks that enough vendor calls had failed to justify each restriction. A call
 //! counts as evidence only if the restriction covers it, and it was granted after an operator last edited or resumed the
 //! resource. The time since then is the restriction's *epoch*, and the calls that it covers are its *group*.
 //!

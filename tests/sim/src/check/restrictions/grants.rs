@@ -1,7 +1,7 @@
 //! Checks that no grant violates a pause, a reduced rate, reduced slots, or the wait that the vendor has stated for a first attempt.
 //!
 //! Violations are reported under the property code `S13`. The checks compare two views of the Raft log: the `CallLog` has the
-//! grants and the vendor's responses, and the `Timeline` has the restrictions. A `Step` is one applied command.
+//! grants and the vendor's responses, and the `Timeline` has the restrictions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! Tests the checker of guarantee S13 on handwritten histories. A *restriction* is a pause, a lower rate or fewer slots. It must
-//! follow from the vendor's refusals, and grants must obey it. A *probe* is a call that tests whether a pause can end.
+//! Tests the checker of guarantee S13 on handwritten histories. A restriction must follow from the vendor's refusals, and grants must obey it. A *probe* is a call that tests whether a pause can end.
 
 use tollgate_limiter::*;
 

@@ -1,7 +1,7 @@
 //! Follows each permit through the log, and checks that commands treat it as live only until it ends.
 //!
-//! This is guarantee S6 of `docs/reference/guarantees.md`: released and expired permits never revive. A *step* is a logged
-//! command with its result. A *replay* returns an earlier grant again to a retry of its request.
+//! This is guarantee S6 of `docs/reference/guarantees.md`: released and expired permits never revive.
+//! A *replay* returns an earlier grant again to a retry of its request.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@
 //!   queue of their own.
 //! * The overtaken request is a retry, and two earlier attempts of its call got no response and may still hold slots.
 //! * The overtaken request's worker stopped sending heartbeats while it waited.
-//! * The overtaking request has *aged*: it has waited for the resource's `ageing` time, and may pass higher priorities.
+//! * The overtaking request has aged, and may pass higher priorities.
 //! * Both requests have low priority, and the overtaking request has skipped its turn at a window because its wait has ended.
 //!
 //! `docs/reference/guarantees.md` defines S10.

@@ -1,10 +1,5 @@
 //! Handles a request for a permit in two steps. `decide` reads the state and returns a [`Decision`]. `acquire` then applies that
 //! decision, and for a grant calls `grant.rs` to debit the limits.
-//!
-//! A request may list *alternatives*: fallback resources, numbered from 1, while 0 is its main resource. A *key* is one of a
-//! resource's vendor API keys.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use std::{borrow::Cow, ops::RangeInclusive};
 

@@ -1,6 +1,6 @@
 //! Implements the seeded bug `denial-debits` ([`crate::seeded_bugs`]). Nothing else uses this module.
 //!
-//! A seeded bug is a deliberate bug that a test can switch on, to prove that the tests detect it. This bug breaks the rule that a
+//! This bug breaks the rule that a
 //! denied request debits no limit.
 
 use super::{

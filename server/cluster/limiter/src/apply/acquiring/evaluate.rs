@@ -1,10 +1,6 @@
 //! Checks whether a request fits all limits that apply to it, and if not, when it will.
 //!
-//! A *budget* gives a group of consumers a share of a limit, and may be open only at scheduled hours. A *shadow* limit is counted
-//! but not enforced. `state.counter_params(..)` returns a limit's parameters, and a `scope_value` is the API key, consumer or
-//! subject that selects one of the limit's counters.
-//!
-//! The *gate* says whether the request's key may be used at all, regardless of its limits. A pause, for example, shuts it.
+//! `state.counter_params(..)` returns a limit's parameters.
 
 use super::request::Demand;
 use crate::{
@@ -100,7 +96,7 @@ fn mark_fitting_demands(
 
 /// Chooses the denial's reason from `bottleneck`, the exhausted limit with the longest wait.
 ///
-/// After the vendor reports a limit as exhausted, that limit grants at a reduced rate for a while, its *pace*. The reason is
+/// After the vendor reports a limit as exhausted, that limit grants at a pace for a while. The reason is
 /// `Paced` if the pace causes the wait, and otherwise `LimitExhausted`.
 fn reason_for_limit(state: &ResourceState, bottleneck: &ExhaustedLimit, now: Stamp) -> DenialReason {
     if let Some(index) = state.effective.limits.iter().position(|limit| limit.name == bottleneck.limit)

@@ -3,9 +3,6 @@
 //!
 //! This file checks the cluster's bounds, and runs the steps in order: `grant/new_permit.rs` decides when the permit ends,
 //! `grant/debit.rs` changes the counters, and `grant/reply.rs` builds the client's reply.
-//!
-//! A *demand* is the amount that the request needs from one limit, and it `fits` if that limit has room. A *team* is a group of
-//! access tokens with a common quota. `state.effective` is the resource's definition, lowered to the vendor's reported limits.
 
 mod debit;
 mod new_permit;
@@ -144,7 +141,7 @@ fn record_grant(
     log_version: LogVersion,
     now: Stamp,
 ) -> Vec<CircuitChange> {
-    // A resource that was created from a template is removed when idle, so note its use.
+    // An instance is removed when idle, so note its use.
     if let Some(instance) = &mut state.instance {
         instance.used_at = now.cluster;
     }
@@ -206,7 +203,7 @@ fn store_permit(state: &mut ResourceState, permits: &mut Permits, id: PermitId, 
 }
 
 /// Makes sure that each limit that counts per key, consumer or subject can store a counter for this request. If a shadow limit
-/// (counted but not enforced) cannot, the request is granted without being counted there.
+/// cannot, the request is granted without being counted there.
 fn make_room_for_counters(
     state: &mut ResourceState,
     demands: &mut [Demand],

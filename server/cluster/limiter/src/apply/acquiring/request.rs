@@ -1,6 +1,4 @@
 //! Validates a request against its resource, and finds the limits that apply and the amount to debit from each.
-//!
-//! A *dimension* is a named unit that a limit counts instead of the cost, such as `input_tokens`.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +25,7 @@ pub(crate) struct Demand {
     pub scope_value: Label,
     /// The request's cost, its amount of the limit's dimension, or 1 for a slot. Never zero.
     pub amount: u64,
-    /// Whether the limit has room for the amount. A request is granted even if a shadow limit, which is counted but not enforced,
-    /// has no room. It starts as false, and is set when the counters are checked.
+    /// Whether the limit has room for the amount. A request is granted even if a shadow limit has no room. It starts as false, and is set when the counters are checked.
     pub fits: bool,
 }
 

@@ -66,8 +66,8 @@ impl Limiter {
         Ok(self.resources.at_mut(position))
     }
 
-    /// Returns the changed resource as the command's result. If the resource is a template, such as `hubspot/*`, also queues the
-    /// action for the resources that were created from it.
+    /// Returns the changed resource as the command's result. If the resource is a template, also queues the
+    /// action for its instances.
     fn finish_operator_action(
         &mut self,
         name: &ResourceName,

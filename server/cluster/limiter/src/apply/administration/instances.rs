@@ -1,9 +1,7 @@
 //! Creates the instances of templates, keeps them up to date, and removes idle instances.
 //!
-//! A *template* is a definition with a name like `hubspot/*`. The first request for `hubspot/acme` creates an *instance* of it: a
-//! resource with the template's limits and its own counters. An *override* is an explicit definition for such a name. An instance
-//! *follows* a change of its template by applying that change to its own state. A state's `effective` field is the definition
-//! by which it grants permits.
+//! An instance
+//! *follows* a change of its template by applying that change to its own state.
 //!
 //! **Invariant:** a name that a template matches behaves in the same way whether or not its instance exists. A command that needs
 //! the instance creates it, in the same log entry. A query answers from a new instance that it does not store. An instance is

@@ -1,11 +1,10 @@
 //! Creating, changing and deleting resources.
 //!
-//! A *template*, such as `hubspot/*`, creates an *instance* for each matching name on first use. An explicit definition for such
-//! a name is an *override*. It takes over the instance's counters, and becomes an instance again when it is deleted, so that
+//! An override takes over the instance's counters, and becomes an instance again when it is deleted, so that
 //! neither step resets the counted use.
 //!
-//! A *generation* is a definition's version number. Updates and deletions name it to detect concurrent changes.
-//! A *team* is a group of access tokens, and may create only its share of the resources.
+//! Updates and deletions name the generation to detect concurrent changes.
+//! A team may create only its share of the resources.
 
 use crate::{
     apply::{Limiter, counters::COUNTER_MEMORY_FULL, results::coalesce::forget_results},
@@ -196,7 +195,7 @@ impl Limiter {
         self.remove_from_indexes(&state);
         forget_results(&mut self.result_ends, name, &state);
         self.invalidations.unwatch(name);
-        // A permit is either leased or *settleable*: it holds no slots, but a release can still correct its cost.
+        // A permit is either leased or settleable.
         let leased = state.leased.iter().map(|(id, ())| *id);
         for id in leased.chain(state.settleable.iter().map(|(id, _)| *id)) {
             let permit = self.permits.remove(id);

@@ -1,4 +1,4 @@
-//! Which team (group of access tokens) owns a permit or a cached call result. The leader uses this to authorise a command before
+//! Which team owns a permit or a cached call result. The leader uses this to authorise a command before
 //! it enters the log.
 //!
 //! A team has no id type of its own: it is identified by the `TokenId` of its first token. If token 7 joins the team of token 3,
@@ -46,7 +46,7 @@ impl Limiter {
         self.log_version < LogVersion::TEAMS || self.last_before_teams.is_some_and(|last| permit <= last)
     }
 
-    /// Returns the team (group of access tokens) if its cached call results are private. Returns `None` for teams created before
+    /// Returns the team if its cached call results are private. Returns `None` for teams created before
     /// [`LogVersion::TEAMS`], which share results with each other and with callers without a token.
     pub(crate) fn result_owner(&self, team: TokenId) -> Option<TokenId> {
         // Token ids only grow, so a team is new if its id is above that of the last token from before the upgrade.
@@ -54,7 +54,7 @@ impl Limiter {
         (self.log_version >= LogVersion::TEAMS && is_created_after_upgrade).then_some(team)
     }
 
-    /// The request's *coalesce key*, if it has one. Requests with equal keys share one vendor call and its result. If the team's
+    /// The request's coalesce key, if it has one. If the team's
     /// results are private, the key is prefixed with the team's id, so that it matches no other team's keys.
     pub(crate) fn team_coalesce_key(&self, acquire: &Acquire) -> Option<CoalesceKey> {
         let key = acquire.coalesce_key.as_ref()?;

@@ -12,7 +12,7 @@ impl Limiter {
         &self.tokens
     }
 
-    /// How much a team (group of access tokens) may use of a cluster-wide capacity, such as leases, whose total is `total`. A
+    /// How much a team may use of a cluster-wide capacity, such as leases, whose total is `total`. A
     /// caller without a token may use all of it.
     pub fn share(&self, team: Option<TokenId>, total: u64) -> u64 {
         team.and_then(|team| self.tokens.newest_of(team)).map_or(total, |token| token.share_of(total))

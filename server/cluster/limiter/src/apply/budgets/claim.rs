@@ -1,17 +1,13 @@
-//! Computes when a requested amount fits both under its budget's ceiling (maximum share of a limit) and beside the reserves
-//! (guaranteed shares) of other budgets. See `mod.rs` for the rule.
+//! Computes when a requested amount fits both under its budget's ceiling and beside the reserves of other budgets. See `mod.rs` for the rule.
 //!
-//! A *budget* gives a group of consumers a share of a limit. For example, if another budget has 30 unused calls reserved and the
+//! For example, if another budget has 30 unused calls reserved and the
 //! limit has 40 left, a consumer without a reserve may take only 10.
 //!
 //! `wait_for_ceiling` reads the budget's own counter. `wait_for_reserves` searches forward in time: it tests a moment with
 //! `reserves_allow`, and skips ahead by `next_check_in` until the test passes.
 //!
-//! A budget's `Share` has two counters: `used` counts against its ceiling, and `reserve_used` against its reserve. Amounts are
-//! compared in *parts*: tiny fractions of a token for a token bucket, and whole units for all other limits.
+//! A budget's `Share` has two counters: `used` counts against its ceiling, and `reserve_used` against its reserve.
 //! A ceiling or a reserve is a `LimitKind`: the limit's parameters, scaled down to the budget's percentage.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use super::BudgetContext;
 use crate::{

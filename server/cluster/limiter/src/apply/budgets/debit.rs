@@ -1,9 +1,7 @@
 //! Debits budgets when a permit is granted, and corrects those debits when it is released.
 //!
-//! A *budget* gives a group of consumers a share of a limit. Each share has two counters: `used` counts all its use against its
-//! *ceiling* (maximum), and `reserve_used` counts the part that was taken from its *reserve* (guaranteed amount). In this file,
-//! `scope_value` is the API key, consumer or subject that selects the counter. *Parts* are the fixed-point unit in which counters
-//! calculate.
+//! Each share has two counters: `used` counts all its use against its
+//! ceiling, and `reserve_used` counts the part that was taken from its reserve.
 //!
 //! A permit remembers both debits in a `ShareDebit`: `used` from the ceiling, and `covered` from the reserve. Debits and their
 //! corrections go through [`LimitCounter::change`], which finds or creates a counter and aligns its window with the limit's.
@@ -256,7 +254,7 @@ impl<'a> LimitCounter<'a> {
         LimitCounter { params, counter: None }
     }
 
-    /// The parameters of the counter that tracks a budget's reserve (guaranteed share) or ceiling (maximum share).
+    /// The parameters of the counter that tracks a budget's reserve or ceiling.
     fn params_for(&self, kind: &'a crate::model::LimitKind) -> CounterParams<'a> {
         CounterParams { kind, ..self.params }
     }

@@ -1,6 +1,6 @@
 //! Decides how much of a limit's free capacity the budgets allow a consumer to take.
 //!
-//! A *budget* gives a group of consumers a *reserve* (a guaranteed share of a limit) and a *ceiling* (a maximum share). A budget
+//! A budget
 //! with a weekly schedule is *open* during the scheduled hours, and *closed* otherwise.
 //!
 //! A request for the amount `a` passes when:
@@ -76,8 +76,8 @@ impl<'a> BudgetContext<'a> {
         schedule.map_or(Nanos::ZERO, |schedule| schedule.opens_in(at.wall))
     }
 
-    /// Returns how long after `at` the request must wait for budgets, and the cause: the ceiling (maximum share) of its own
-    /// budget, or the reserve (guaranteed share) of another budget. Returns `None` if it need not wait. Ignores the budget's
+    /// Returns how long after `at` the request must wait for budgets, and the cause: the ceiling of its own
+    /// budget, or the reserve of another budget. Returns `None` if it need not wait. Ignores the budget's
     /// weekly schedule. The wait may be an underestimate, but never an overestimate.
     pub(super) fn wait(&self, state: &ResourceState, demand: &Demand, at: Stamp) -> Option<BudgetWait> {
         let claim = Claim::new(self, state, demand);
@@ -103,7 +103,7 @@ impl<'a> BudgetContext<'a> {
         }
     }
 
-    /// Rejects a request that is too large to ever be granted. It must fit under the ceiling (maximum share) of the consumer's
+    /// Rejects a request that is too large to ever be granted. It must fit under the ceiling of the consumer's
     /// budget, and into the part of each limit that other budgets do not permanently reserve. `cost` is the request's amount for
     /// limits without a dimension.
     pub(super) fn check(&self, acquire: &Acquire, cost: u64) -> Result<(), Violation> {
@@ -151,7 +151,7 @@ impl<'a> BudgetContext<'a> {
             let is_own = self.own.is_some_and(|own| own.name == budget.name);
             let is_always_open = budget.schedule.as_ref().is_none_or(|schedule| schedule.never_closes());
             if is_own {
-                // A leaky bucket eventually admits any amount, so a budget's ceiling (maximum share) of it does not bound the
+                // A leaky bucket eventually admits any amount, so a budget's ceiling of it does not bound the
                 // size of a request.
                 if !matches!(limit.kind, LimitKind::LeakyBucket(_)) {
                     ceiling = limit.kind.percent(share.ceiling_percent);

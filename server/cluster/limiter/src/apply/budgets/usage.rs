@@ -1,8 +1,5 @@
 //! Reports the current usage of budgets and consumers.
 //!
-//! A *budget* gives a group of consumers a *reserve* (a guaranteed share of a limit) and a *ceiling* (a maximum share). A limit
-//! may have one counter per API key, consumer or subject. The *scope value* selects that counter.
-//!
 //! If a limit's window opens with its first request, the counters of budgets and consumers must use that same window. So they are
 //! read through `aligned_with_limit`.
 

@@ -1,8 +1,6 @@
 //! Builds the events that describe grants and the outcomes of vendor calls. The leader's controller (`server/cluster/control`)
 //! reads them to decide when to pause or slow calls. Before [`LogVersion::CONTROLLER_RESTRICTS`] there are no events, because
 //! the limiter decides that itself.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use super::{failure_scope::FailureScope, reported_call::ReportedCall};
 use crate::{

@@ -1,6 +1,6 @@
 //! Passes the outcome of a call to the circuit breakers of its key and its resource.
 //!
-//! A key is one of the resource's API keys. `outcome.rs` calls this module when a client reports how its call to the vendor
+//! `outcome.rs` calls this module when a client reports how its call to the vendor
 //! ended.
 
 use super::reported_call::ReportedCall;
@@ -73,6 +73,5 @@ pub(crate) fn may_suspend_key(state: &ResourceState, call: &ReportedCall, now: S
             && state.availability.gate(key, now.cluster) == Gate::Open
     });
     let is_chosen_by_tollgate = call.stored_permit.is_some_and(|permit| permit.chose_key);
-    // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
     is_chosen_by_tollgate && has_another_usable_key && !crate::seeded_bug!("rejected-key-stays")
 }

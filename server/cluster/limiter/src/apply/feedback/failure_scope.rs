@@ -1,8 +1,7 @@
 //! Decides which other calls must wait when the vendor refuses or fails one call. For example, a 429 for a search may affect
 //! only searches, only one user's calls, or all calls with the same API key.
 //!
-//! A group of calls is identified by its API key and its *labels*: the operation, the consumer (the calling service) and the
-//! subject (such as an end user). The vendor's response or preset may say which labels matter. Otherwise they are guessed from
+//! A group of calls is identified by its API key and its *labels*: the operation, the consumer and the subject. The vendor's response or preset may say which labels matter. Otherwise they are guessed from
 //! the limits that apply to the call.
 
 use super::{reported_call::ReportedCall, vendor_figures::enforced_limit_index};
@@ -97,7 +96,6 @@ pub(crate) fn is_of_one_model(call: &ReportedCall, answer: &VendorAnswer) -> boo
 /// Guesses the labels by which the vendor counts calls: returns the labels that all enforced limits of the call depend on. If
 /// no limit applies to the call, uses all enforced limits of the resource.
 fn labels_of_limits(state: &ResourceState, call: &ReportedCall) -> Vec<CallLabel> {
-    // A shadow limit is counted, but not enforced.
     let enforced = || state.effective.limits.iter().filter(|limit| !limit.shadow);
     if enforced().any(|limit| may_apply(limit, call)) {
         shared_labels(enforced().filter(|limit| may_apply(limit, call)))

@@ -26,7 +26,7 @@ impl Limiter {
         let now = self.now.cluster;
         let state = self.resources.get_mut(resource).ok_or(CommandError::ResourceNotFound)?;
         // The epoch changes whenever an operator redefines or resumes the resource. Reject a restriction that the controller
-        // decided on before that. `seeded_bug!` is false in production. Tests switch it on to check that the bug is detected.
+        // decided on before that.
         if *epoch != state.epoch() && !crate::seeded_bug!("stale-restriction-applies") {
             return Err(CommandError::StaleGeneration { current: state.generation });
         }

@@ -60,7 +60,7 @@ fn is_tracked(state: &ResourceState, permit: &Permit, spent: SpentQuota, now: St
             .full_refill_time()
             .is_some_and(|refill_time| spent.resets_in <= refill_time + ROUNDING);
         let nearly_all = amount - amount / 10;
-        // A shadow limit is counted but not enforced, so it would not stop the next call.
+        // A shadow limit would not stop the next call.
         if !limit.shadow
             && is_no_larger
             && lasts_as_long

@@ -79,7 +79,6 @@ fn block_until_room(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
 /// Pauses a subset of a key's calls, such as one operation. Returns `false` if the whole key must be paused instead, because
 /// `calls` covers the whole key or because no more groups can be stored.
 fn try_pause_group(state: &mut ResourceState, calls: &CallScope, wait: StatedWait, now: ClusterTime) -> bool {
-    // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
     if crate::seeded_bug!("refusal-holds-nobody") {
         return true;
     }

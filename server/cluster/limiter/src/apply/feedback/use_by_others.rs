@@ -1,5 +1,4 @@
-//! Tracks *use by others*: the part of a vendor's rate limit that programs outside Tollgate consume. It is inferred from
-//! *figures*, the remaining quotas that the vendor's responses state. For example, if our counter has 80 left and the vendor
+//! Infers the use by others from the vendor's figures. For example, if our counter has 80 left and the vendor
 //! reports 50, then others have used 30, and that amount is debited from our counter.
 //!
 //! **Invariant:** figures and probes change only the use by others. Our own permits always fit the limit by themselves.
@@ -189,7 +188,7 @@ pub(crate) fn longest_block(
     feedback.longest_wait
 }
 
-/// Returns the wait line (part of the queue) of each of the caller's counters that includes use by others. Feedback about the
+/// Returns the wait line of each of the caller's counters that includes use by others. Feedback about the
 /// call may refund that use, so the queue must check these lines again.
 pub(crate) fn lines(state: &ResourceState, caller: &CallLabels) -> Vec<Line> {
     let mut lines = Vec::new();

@@ -129,7 +129,7 @@ fn try_block(
     now: Stamp,
 ) -> bool {
     let definition = &state.effective;
-    // Plan the ramp, which is the gradual return to the full rate after the block. If the block stops all calls, the caller
+    // Plan the ramp after the block. If the block stops all calls, the caller
     // sets a ramp for the whole key instead.
     let ramp =
         ramp_of(&definition.limits[limit.index].kind, &definition.feedback, log_version, until, now.cluster);

@@ -124,7 +124,7 @@ fn least_amount(state: &ResourceState, limit_index: usize, source: Option<&Figur
     let limit = &state.effective.limits[limit_index];
     let least_for_budgets = least_amount_for_budgets(&state.effective, limit);
 
-    // A template for LLM models defines the amounts of the largest model. An instance (a resource created from the template) may
+    // A template for LLM models defines the amounts of the largest model. An instance may
     // serve a far smaller model, so its reported amount is trusted in full.
     let is_llm_instance = state.instance.is_some() && source.is_some_and(|source| source.model.is_some());
     let percent = state.effective.feedback.trusted_percent;
@@ -132,7 +132,7 @@ fn least_amount(state: &ResourceState, limit_index: usize, source: Option<&Figur
     (defined_amount - largest_cut).max(least_for_budgets)
 }
 
-/// The smallest amount of the limit at which every budget's reserve (guaranteed share) and ceiling (maximum share) is at least 1.
+/// The smallest amount of the limit at which every budget's reserve and ceiling is at least 1.
 /// For example, a reserve of 5% needs an amount of 20.
 fn least_amount_for_budgets(resource: &Resource, limit: &Limit) -> u64 {
     let mut least: u64 = 1;
@@ -194,7 +194,6 @@ fn expected_remaining(
     }
 
     // Use the amount that was left for this call, because the counter may have refilled since the vendor computed its figure.
-    // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
     if log_version >= LogVersion::REMAINING_QUOTA_COMPARED_AT_GRANT
         && !crate::seeded_bug!("remaining-is-of-now")
     {

@@ -29,7 +29,7 @@ pub(crate) struct LastEntry {
     pub call_events: Vec<CallEvent>,
     /// The limits that need a warning, because calls state no amount for their dimension, such as LLM tokens.
     pub uncounted: Vec<UncountedLimit>,
-    /// The instances (resources created from a template) that were updated to match their template, or were removed.
+    /// The instances that were updated to match their template, or were removed.
     pub changed_instances: Vec<ResourceName>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn granted_call(
     demands: &[Demand],
     now: ClusterTime,
 ) -> CallChange {
-    // Read the call's cost from the first debited rate limit that has no dimension (a unit such as LLM tokens).
+    // Read the call's cost from the first debited rate limit that has no dimension.
     let debits_plain_cost = |demand: &&Demand| {
         let limit = &definition.limits[demand.limit];
         demand.fits && limit.dimension.is_none() && limit.kind.concurrency().is_none()

@@ -1,9 +1,4 @@
 //! Metrics of all resources. They are read from a copy on another thread, so they never delay a decision.
-//!
-//! An *instance* is a resource that was created from a template, and a *key* is one of a resource's API keys.
-//!
-//! A key's *gate* says whether it may get permits regardless of the limits: a pause shuts it, for example. Its *condition* is
-//! the status of its circuit breaker and its *pace*, a reduced rate.
 
 pub(super) mod last_entry;
 pub(super) mod uncounted;

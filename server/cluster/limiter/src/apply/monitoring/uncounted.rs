@@ -1,5 +1,5 @@
-//! Detects limits that count nothing because clients omit an amount. A limit with a *dimension* counts a unit other than calls,
-//! such as LLM tokens. If neither the request, the release nor the vendor states how many tokens a call used, the limit looks
+//! Detects limits that count nothing because clients omit the amount of a dimension, such as LLM tokens.
+//! If neither the request, the release nor the vendor states how many tokens a call used, the limit looks
 //! unused and never delays a call.
 
 use crate::{

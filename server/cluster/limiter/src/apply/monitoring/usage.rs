@@ -1,7 +1,6 @@
 //! Usage reports for operators. They are computed from the current state, for a time that may be later than the last log entry.
 //!
-//! A limit has one counter for each *scope value* (`value` for short): a key, consumer or subject. Amounts come from the
-//! *effective* definition, in which limits may be lowered to the amounts that the vendor reports.
+//! `value` is short for scope value. Amounts come from the effective definition.
 
 use crate::{
     apply::{Limiter, budgets::usage},

@@ -10,7 +10,7 @@ pub(crate) fn applies(patterns: &[Label], operation: &Label) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| matches(pattern.as_str(), operation.as_str()))
 }
 
-/// The request's cost for limits without a dimension (a unit such as LLM tokens): its stated cost, or else the cost that the
+/// The request's cost for limits without a dimension: its stated cost, or else the cost that the
 /// resource defines for its operation.
 pub(crate) fn cost(resource: &Resource, acquire: &Acquire) -> u64 {
     // A cost of 0 means that the request states none.

@@ -1,7 +1,7 @@
 //! Corrects the letter case of an operation to match its resource's definition, such as `Search` to `search`. The leader does
 //! this before a request is decided or logged, so `apply` can compare operations exactly.
 //!
-//! An *operation* is a request's name for its kind of call. A definition refers to operations by patterns, such as `search/**`.
+//! A definition refers to operations by patterns, such as `search/**`.
 
 use std::borrow::Cow;
 

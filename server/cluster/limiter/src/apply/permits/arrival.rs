@@ -1,5 +1,5 @@
 //! Determines the latest time at which a call can have reached the vendor. A window limit counts the call for one period from
-//! that time. The resource's *dispatch tolerance* is the time that a call may take from its grant to the vendor.
+//! that time.
 //!
 //! When the permit is granted, that time is the end of the dispatch tolerance. If the vendor responds sooner, the time moves back
 //! to the end of the call. A client that knows when it sent the call can state the time in its release, even if it is after the

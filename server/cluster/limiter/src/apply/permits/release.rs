@@ -1,8 +1,5 @@
 //! Releases a permit after its call: frees its concurrency slots, corrects its debits to the actual cost, and applies the
 //! vendor's response. A call that got no response keeps its slots for a while, because the vendor may still be working on it.
-//!
-//! Comparisons with a `LogVersion` switch newer behaviour off for older log entries, so that all nodes compute the same state.
-//! `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
 
 use super::{arrival, settle, waking};
 use crate::{

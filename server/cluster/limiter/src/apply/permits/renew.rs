@@ -14,7 +14,6 @@ impl Limiter {
     /// Extends the lease, and returns its remaining time. A renewal never shortens a lease, and fails if the lease has expired.
     pub(crate) fn renew(&mut self, renew: &Renew) -> CommandResult {
         let now = self.now.cluster;
-        // `seeded_bug!` is false in production. Tests switch such a deliberate bug on to check that it is detected.
         let permit = if crate::seeded_bug!("no-fence-on-renew") {
             self.permits.get(renew.permit).ok_or(CommandError::PermitEnded)?
         } else {

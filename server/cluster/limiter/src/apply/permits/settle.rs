@@ -1,8 +1,8 @@
 //! Corrects a permit's debits to what its call really cost. The caller's own figures count in full. The vendor's figures count
 //! only as far as [`FeedbackRules::trusted_percent`](crate::FeedbackRules::trusted_percent) allows, because they may be wrong.
 //!
-//! For example, a permit debits an estimated 1,000 LLM tokens and the call uses 300, so 700 are refunded. A unit such as tokens
-//! is called a *dimension*. A limit without a dimension counts the call's plain cost, which is 1 by default.
+//! For example, a permit debits an estimated 1,000 LLM tokens and the call uses 300, so 700 are refunded.
+//! A limit without a dimension counts the call's plain cost, which is 1 by default.
 
 use crate::{
     apply::{
@@ -140,7 +140,6 @@ fn correct_debit(
 fn longest_without_dimension(state: &ResourceState, permit: &Permit) -> Option<usize> {
     let limits = &state.effective.limits;
     let debited = permit.debits.iter().filter_map(|debited| state.position(debited.limit));
-    // A shadow limit is counted, but not enforced.
     let candidates = debited
         .filter(|limit_index| limits[*limit_index].dimension.is_none() && !limits[*limit_index].shadow);
     candidates.max_by_key(|limit_index| limits[*limit_index].kind.full_refill_time().unwrap_or(Nanos::ZERO))

@@ -14,7 +14,7 @@ use crate::{
 
 impl Limiter {
     /// Whether the permit's slots should be reclaimed if `session` stops sending heartbeats. A permit belongs to the session if
-    /// its request id starts with the session's id, and comes from the same `team` (group of access tokens).
+    /// its request id starts with the session's id, and comes from the same `team`.
     pub fn follows_session(&self, id: PermitId, team: Option<TokenId>, session: &SessionId) -> bool {
         let Some(permit) = self.permits.live(id, self.now.cluster) else { return false };
         let Some(request_id) = &permit.request_id else { return false };
@@ -51,13 +51,13 @@ impl Limiter {
         let probable_end = state.record_unanswered_and_estimate_end(&permit, self.log_version, running_at);
         let probable_end =
             probable_end.and_then(|end| state.end_without_worker(&permit, end, running_at, now));
-        // Add the rest of the dispatch tolerance (the time allowed for sending), because the worker may wake up and still send
+        // Add the rest of the dispatch tolerance, because the worker may wake up and still send
         // the call.
         let time_left_to_send = (permit.granted_at + state.effective.dispatch_tolerance).since(now);
         self.permits.set_silent_since(id, Some(now));
         for hold in self.permits.holds_mut(id).into_iter().flatten() {
             let Some(settings) = state.concurrency_limit_of(hold) else { continue };
-            // A `hold` is one slot of the permit. Normally, it stays taken for `kept_for` after the lease ends.
+            // Normally, the slot stays taken for `kept_for` after the lease ends.
             let regular_free_at = permit.ends_at + hold.kept_for;
             let call_end = match settings.unanswered_hold {
                 Some(configured) => now + time_left_to_send + configured,

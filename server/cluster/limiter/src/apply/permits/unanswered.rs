@@ -1,6 +1,6 @@
 //! Keeps the concurrency slots of calls that got no response, because the vendor may still be working on them. A slot stays
-//! taken for the limit's `unanswered_hold` if that is configured, and otherwise for a time estimated from earlier calls. A
-//! `Hold` is a permit's record of one slot, which is freed `hold.kept_for` after `permit.ends_at`. A *try* is one attempt of a
+//! taken for the limit's `unanswered_hold` if that is configured, and otherwise for a time estimated from earlier calls.
+//! A *try* is one attempt of a
 //! call, and all tries of a call have the same `CallId`.
 //!
 //! A try and its retry can run at the vendor together, so each needs its own slot. To keep one broken call from taking all slots,
@@ -21,8 +21,7 @@ const TRIES_MAX: usize = 2;
 impl Limiter {
     /// Whether the release says that its call got no response, so that its slots must stay taken.
     pub(crate) fn is_unanswered(&self, release: &Release) -> bool {
-        // Log versions before 5 always free the slots. `seeded_bug!` is false in production. Tests switch such a deliberate bug
-        // on to check that it is detected.
+        // Log versions before 5 always free the slots.
         release.unanswered
             && self.log_version >= LogVersion::UNANSWERED_CALLS_KEEP_SLOTS
             && !crate::seeded_bug!("unanswered-frees-at-once")

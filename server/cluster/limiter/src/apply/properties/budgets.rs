@@ -1,6 +1,4 @@
 //! Checks the guarantees of budgets against a model that tracks only grants, and has no counters.
-//!
-//! A budget gives some consumers a *reserve*: a percentage of a limit that other consumers cannot use up.
 
 use proptest::{collection::vec, prelude::*, sample::select};
 

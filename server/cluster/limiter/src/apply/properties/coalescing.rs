@@ -1,7 +1,6 @@
 //! Checks request coalescing against a model that has no limits.
 //!
-//! Requests with the same coalesce key share one vendor call: the first gets a permit, and the others wait for its result. The
-//! test applies random steps to a real limiter, and compares each response with the expected state of the key.
+//! The test applies random steps to a real limiter, and compares each response with the expected state of the key.
 
 use std::collections::BTreeMap;
 

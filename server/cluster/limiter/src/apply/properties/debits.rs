@@ -23,7 +23,7 @@ proptest! {
             let earlier = counter_usage(before, stamp, &acquire.resource);
             let later = counter_usage(after, stamp, &acquire.resource);
             let definition = before.resource(stamp, &acquire.resource).unwrap().resource;
-            // Skip shadow limits (counted but not enforced) that had no room.
+            // Skip shadow limits that had no room.
             for usage in grant.usage.iter().filter(|usage| !usage.would_deny) {
                 let limit = definition.limits.iter().find(|limit| limit.name == usage.limit).unwrap();
                 let is_concurrency = limit.kind.concurrency().is_some();

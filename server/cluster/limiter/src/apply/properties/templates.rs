@@ -1,5 +1,5 @@
-//! Property tests for templates. A template such as `acme/*` creates an *instance* such as `acme/tenant` on first use, and the
-//! instance is removed when it is idle. An instance must behave like a resource that was defined directly.
+//! Property tests for templates.
+//! An instance must behave like a resource that was defined directly.
 
 use std::sync::Arc;
 

@@ -26,7 +26,7 @@ const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 /// Stands in a reply for a version that cannot be stated.
 const NO_VERSION: u64 = 0;
 
-/// The teams (groups of access tokens) whose cached vendor responses an invalidation applies to.
+/// The teams whose cached vendor responses an invalidation applies to.
 #[derive(Clone, Copy)]
 enum Teams {
     All,

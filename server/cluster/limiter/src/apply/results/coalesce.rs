@@ -1,6 +1,6 @@
 //! Request coalescing: identical requests share a single call to the vendor.
 //!
-//! Among the requests with the same team (group of access tokens), resource and coalesce key (the client's name for the call),
+//! Among the requests with the same team, resource and coalesce key,
 //! one gets the permit. While it holds the permit, the others are denied, and can wait like any denied request. If the permit is
 //! released with a result, they get that result instead of a permit. If it is released without a result, or its lease and grace
 //! period expire, the next request gets a permit.
@@ -91,7 +91,7 @@ impl Limiter {
         Ok(CommandOutcome::Invalidated(invalidated))
     }
 
-    /// Drops the cached call results of one team (group of access tokens) whose coalesce keys start with `prefix`, and returns
+    /// Drops the cached call results of one team whose coalesce keys start with `prefix`, and returns
     /// their number. It does not scan the other results.
     pub(crate) fn drop_results_under(&mut self, resource: &ResourceName, prefix: &CoalesceKey) -> u64 {
         let Some(state) = self.resources.get_mut(resource) else { return 0 };

@@ -1,6 +1,6 @@
-//! Finds the wait lines (parts of the queue) that a release or a feedback report may unblock.
+//! Finds the wait lines that a release or a feedback report may unblock.
 //!
-//! Each line holds the requests that one cause blocks, such as one exhausted limit. The leader's queue uses the result to
+//! The leader's queue uses the result to
 //! decide which waiting requests to check again.
 
 use super::line::{Line, with_any_key};
@@ -77,7 +77,6 @@ impl Limiter {
         let caller = CallLabels::from_permit(permit);
 
         let mut lines = Vec::new();
-        // A hold is a slot of a concurrency limit. A debit is an amount taken from a rate limit.
         for hold in &permit.holds {
             lines.extend(limit_line(state, hold.limit, &hold.scope_value));
         }

@@ -28,7 +28,7 @@ pub enum Line {
     },
     /// Waits for the result of an identical call that another request makes. These requests compete for no capacity.
     Call {
-        /// The coalesce key, which is the client's name for the shared call.
+        /// The coalesce key of the shared call.
         key: CoalesceKey,
     },
     /// Holds a retry until an earlier attempt of its call has ended. If the endpoint is paused, the retry also waits here while

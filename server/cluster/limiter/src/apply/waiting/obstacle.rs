@@ -1,8 +1,7 @@
-//! Determines in which wait line a denied request waits, and when to check it again. A wait line is the part of the queue that
-//! holds the requests blocked by one cause, such as one limit.
+//! Determines in which wait line a denied request waits, and when to check it again.
 //!
-//! A *key* names one of the resource's vendor credentials. A request with an empty key accepts any key. A *gate* is shut while
-//! something other than a limit blocks the call, such as a pause or a disabled key. Such a request waits in `Line::Throttled`
+//! A request with an empty key accepts any key.
+//! A request at a shut gate waits in `Line::Throttled`
 //! for a circuit breaker, a reduced rate or the pause of a group of calls, and otherwise in `Line::Gate`.
 
 use super::line::Line;

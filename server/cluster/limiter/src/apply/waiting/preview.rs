@@ -31,7 +31,7 @@ pub struct Passage {
     pub line: Line,
     /// The amount debited. At least 1.
     pub amount: u64,
-    /// How long until the request fits in the reserve (guaranteed share) of its consumer's budget. From then on, it can bypass
+    /// How long until the request fits in the reserve of its consumer's budget. From then on, it can bypass
     /// the requests that wait in `line`. `None` if it will never fit. Also `None` unless `line` is a limit's wait line for all
     /// consumers.
     pub covered_in: Option<Nanos>,
@@ -115,8 +115,7 @@ fn throttled_passages(
 /// Lists the amounts that a request uses of each enforced limit, each with the wait line in which other
 /// requests wait for that capacity.
 ///
-/// One limit can have several entries. The line for all consumers is listed unless the request fits in its budget's reserve
-/// (guaranteed share). The budget's own line is listed if the budget has a share of the limit. For a per-key limit, each line is
+/// One limit can have several entries. The line for all consumers is listed unless the request fits in its budget's reserve. The budget's own line is listed if the budget has a share of the limit. For a per-key limit, each line is
 /// listed twice: for this key, and for any key.
 fn limit_passages(
     state: &ResourceState,

@@ -23,7 +23,6 @@ pub struct BlockingKey {
     /// One entry for each limit that applies: the limit's index, and the key, consumer or subject that selects its counter. The
     /// label is empty for a resource-wide limit, and for a per-key limit if the request accepts any key.
     counters: Box<[(u16, Label)]>,
-    /// Requests with the same coalesce key share the result of one call.
     coalesce_key: Option<CoalesceKey>,
     /// Set for a retry, which may have to wait for the earlier attempts of its call.
     call_id: Option<CallId>,

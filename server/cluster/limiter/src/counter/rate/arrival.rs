@@ -1,6 +1,6 @@
 //! Tells a rate counter when its calls reach the vendor.
 //!
-//! A counter sees only grants, but the vendor counts a call when it arrives, up to the *dispatch tolerance* later or never. For
+//! A counter sees only grants, but the vendor counts a call when it arrives, up to the dispatch tolerance later or never. For
 //! example, if a call ends 50 ms after its grant, a sliding window need not allow for a whole tolerance of 1 s. Each method
 //! concerns only some kinds of counter, and the other kinds ignore it.
 

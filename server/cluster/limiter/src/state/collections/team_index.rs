@@ -1,4 +1,4 @@
-//! A per-team index of a table that all teams (groups of access tokens) share.
+//! A per-team index of a table that all teams share.
 //!
 //! It keeps each team's keys in order, and the smallest is evicted first. So a team that exceeds its quota evicts its own
 //! entries, never those of another team. The index is derived from the table and is not encoded. Callers without a token are not

@@ -1,8 +1,7 @@
 //! Whether a resource and its keys may be used: pauses and key states that operators set, and pauses that the vendor
 //! requested.
 //!
-//! A *key* is a vendor credential. An *instance* is a resource that was created from a template, such as `hubspot/acme` from
-//! `hubspot/*`. Pausing a template pauses all its instances.
+//! Pausing a template pauses all its instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 

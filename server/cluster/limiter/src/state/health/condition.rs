@@ -1,8 +1,6 @@
-//! The health of a vendor, for one key, for a resource as a whole, or for some calls: its circuit breaker, and the pace (a
-//! temporarily reduced rate at which permits are granted).
+//! The health of a vendor, for one key, for a resource as a whole, or for some calls: its circuit breaker, and the pace.
 //!
-//! A *refusal* is a throttling response, such as a 429. A *ramp* is a pace that rises to the full rate after a pause or an
-//! outage. Rates are in millionths of a cost unit per second. `Rates` holds the inputs for a pace: the resource's feedback
+//! Rates are in millionths of a cost unit per second. `Rates` holds the inputs for a pace: the resource's feedback
 //! rules, and the rate that its limits allow.
 //!
 //! Before log version 6, the limiter itself lowered the rate after refusals. The fields for that remain, for `replay.rs` and

@@ -1,8 +1,8 @@
-//! The health of a resource's vendor: circuit breakers and paces (temporarily reduced rates of grants), by key.
+//! The health of a resource's vendor: circuit breakers and paces, by key.
 //!
 //! The limiter asks `obstruction` before it grants a permit, and then calls `record_grant` and `record_outcome` (`outcomes.rs`).
-//! For example, after many failures with the key (vendor credential) `blue`, its circuit opens and obstructs that key. When the
-//! circuit closes, a *ramp* returns the key gradually to its full rate. `replay.rs` has the methods for old Raft log entries.
+//! For example, after many failures with the key `blue`, its circuit opens and obstructs that key. When the
+//! circuit closes, a ramp returns the key gradually to its full rate. `replay.rs` has the methods for old Raft log entries.
 
 mod outcomes;
 

@@ -56,7 +56,6 @@ impl FailedCalls {
         let Some(previous_failure) = previous_failure else { return false };
         // Without a permit id the order is unknown, so any repeated failure is taken for a retry.
         let is_retry = permit.is_none_or(|permit| permit > previous_failure.last_granted);
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which counts every retry as a new failure.
         is_retry && !crate::seeded_bug!("retry-is-new-evidence")
     }
 

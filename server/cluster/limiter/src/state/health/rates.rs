@@ -1,4 +1,4 @@
-//! Derives rates from a resource's limits, to plan the gradual return to the full rate (the *ramp*) after a pause or an outage.
+//! Derives rates from a resource's limits, to plan the ramp after a pause or an outage.
 //!
 //! Rates are in millionths of a cost unit per second, so a limit of 120 calls a minute has the rate 2,000,000.
 
@@ -12,7 +12,7 @@ const WINDOW_MIN: Nanos = Nanos::from_secs(1);
 pub(in crate::state) const WINDOW_MAX: Nanos = Nanos::from_secs(60);
 const WINDOW_DEFAULT: Nanos = Nanos::from_secs(10);
 
-/// The settings and rates from which a pace (a temporarily reduced rate of grants) is computed.
+/// The settings and rates from which a pace is computed.
 #[derive(Clone, Copy)]
 pub(crate) struct Rates<'a> {
     pub rules: &'a FeedbackRules,

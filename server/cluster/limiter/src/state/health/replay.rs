@@ -1,11 +1,10 @@
 //! How the health records reacted to failed calls before log version 6. Nodes need this code only to replay old Raft log entries
 //! and to upgrade their state, so its behaviour must not change.
 //!
-//! Before version 4, a *refusal* (a throttling response such as a 429) halves the rate of grants. Versions 4 and 5 follow the
+//! Before version 4, a refusal halves the rate of grants. Versions 4 and 5 follow the
 //! rate that the vendor accepts instead, with the algorithms in `legacy/`.
 //!
-//! A `Condition` is one health record, and `Conditions` has those of a resource and its keys. A `Pace` is a reduced rate of
-//! grants. An `action` is a call's endpoint or operation. `last_granted` is the id of the newest permit: ids rise, so it
+//! An `action` is a call's endpoint or operation. `last_granted` is the id of the newest permit: ids rise, so it
 //! separates the calls granted so far from later calls.
 
 use super::{
@@ -86,7 +85,6 @@ impl Conditions {
     }
 
     /// Upgrades the state to log version 6, by dropping what older versions inferred from failed calls. Circuits and ramps stay.
-    /// A ramp is the rising rate after a pause or an outage.
     ///
     /// `lowered_after` is reset too. Older versions also set it when they lowered the rate, but version 6 would read it as an
     /// operator's resume, and would ignore the waits that the vendor requests in its responses to earlier calls.
@@ -159,7 +157,6 @@ impl Condition {
         let rules = rates.rules;
         let Some(full) = self.full_rate(rates, now) else { return };
         let pace = self.pace.take().filter(|pace| !pace.is_over(now));
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which underestimates new traffic.
         let measured = if crate::seeded_bug!("young-loads-look-small") {
             self.throughput.rate(now)
         } else {

@@ -113,8 +113,7 @@ impl Restrictions {
         gate
     }
 
-    /// The groups that contain the call, and whose calls compete for permits: at the controller's reduced rate, or in the *ramp*
-    /// back to the full rate after a stated wait.
+    /// The groups that contain the call, and whose calls compete for permits: at the controller's reduced rate, or in the ramp after a stated wait.
     pub(crate) fn paced(&self, call: &ScopedCall, now: ClusterTime) -> impl Iterator<Item = CallScope> {
         self.stored_groups_of(call).filter(move |(_, group)| group.is_paced(now)).map(|(calls, _)| calls)
     }

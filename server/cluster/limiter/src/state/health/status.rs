@@ -1,8 +1,7 @@
 //! Describes a resource's pauses, circuits and restrictions for status output.
 //!
 //! It merges three sources: `availability` (pauses and key states), `conditions` (circuit breakers and reduced rates), and
-//! `restrictions` (paused or slowed groups of calls, such as those that the controller on the Raft leader sets after failures). A
-//! key is a vendor credential, and the empty key stands for the whole resource.
+//! `restrictions` (paused or slowed groups of calls, such as those that the controller on the Raft leader sets after failures). The empty key stands for the whole resource.
 
 use crate::{
     model::{ClusterTime, KeyStatus, Label, RefusedCalls, StoredResource, VendorCondition, VendorStatus},

@@ -193,7 +193,7 @@ impl Backoff {
     }
 }
 
-// A `Condition` is the health record of a key or a resource. Its `load` counts recent calls and refusals, and its `pace` enforces
+// The condition's `load` counts recent calls and refusals, and its `pace` enforces
 // the level and the rise. The setting `pace_recovery` caps the duration of each.
 impl Condition {
     /// Reacts to a refusal. Returns the end of the pause if one starts or gets longer; the caller enforces it.

@@ -35,8 +35,7 @@ const TRY_AFTER: Nanos = Nanos::from_secs(20);
 /// The maximum number of keys, consumers or subjects whose slots adapt.
 const COUNTERS_MAX: usize = 1_000;
 
-/// The counters of one concurrency limit at which the vendor has recently refused calls, by *scope value*: the key, consumer
-/// or subject that a counter belongs to.
+/// The counters of one concurrency limit at which the vendor has recently refused calls, by scope value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(crate) struct UsableSlots(#[n(0)] CowMap<Label, Adaptation>);

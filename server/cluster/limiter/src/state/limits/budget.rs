@@ -1,11 +1,8 @@
 //! The counters that track how much of a limit each budget and each consumer uses. They are kept in addition to the limit's own
 //! counters.
 //!
-//! A *consumer* is a named caller, such as `crm-sync`. A *budget* gives some consumers a *share* of a limit, which consists of a
-//! guaranteed minimum (the *reserve*) and a maximum (the *ceiling*). Both are counted like smaller copies of the limit: a ceiling
+//! A budget's reserve and its ceiling are both counted like smaller copies of the limit: a ceiling
 //! of 25 % on 100 calls a minute is a limit of 25 calls a minute.
-//!
-//! A `Scoped` table has one counter for each *scope value*: the key, consumer or subject by which the limit counts.
 
 use std::sync::LazyLock;
 
@@ -30,14 +27,14 @@ pub(crate) struct Share {
     pub id: ShareId,
     #[n(1)]
     pub budget: BudgetName,
-    /// The limit's parameters, scaled to the budget's reserve (guaranteed share). `None` if the budget has no reserve.
+    /// The limit's parameters, scaled to the budget's reserve. `None` if the budget has no reserve.
     #[n(2)]
     pub reserve: Option<LimitKind>,
     /// How much of its guaranteed share (its reserve) the budget has used, for each counter of the limit. Empty for a concurrency
     /// limit, where the number of held slots gives that information.
     #[n(3)]
     pub reserve_used: Scoped<RateCounter>,
-    /// The limit's parameters, scaled to the budget's ceiling (maximum share).
+    /// The limit's parameters, scaled to the budget's ceiling.
     #[n(4)]
     pub ceiling: LimitKind,
     /// The budget's total use of the limit, for each of the limit's counters.
@@ -265,7 +262,7 @@ impl DividedLimit<'_> {
     }
 }
 
-/// A map key for counters that includes the limit's scope value: the key, consumer or subject by which the limit counts.
+/// A map key for counters that includes the limit's scope value.
 pub(crate) trait ScopeValue {
     fn scope_value(&self) -> &Label;
 }

@@ -1,10 +1,6 @@
 //! The state of the limits of a resource.
 //!
-//! A limit has one counter for the whole resource, or one for each key, consumer or subject. A `scope_value`, such as the
-//! name of a key, selects that counter. A *budget* gives some consumers a *share* of the limit, with counters of its own.
-//!
-//! The counters follow the *effective* definition. It equals the definition that the owner wrote, except for limits that are
-//! *tightened*: lowered to the amounts that the vendor reports.
+//! The counters follow the effective definition.
 
 use minicbor::{Decode, Encode};
 

@@ -1,4 +1,4 @@
-//! The counters of one limit, by scope value (the key, consumer or subject that the limit counts by) or by a compound key that
+//! The counters of one limit, by scope value or by a compound key that
 //! includes the scope value.
 
 use minicbor::{Decode, Encode};
@@ -12,7 +12,7 @@ const SWEPT_PER_INSERTION: usize = 2;
 /// by scanning a million counters. The next request continues the scan.
 const SWEPT_WHEN_FULL: usize = 256;
 
-/// One counter per active scope value (the key, consumer or subject that the limit counts by). A resource-wide limit has a single
+/// One counter per active scope value. A resource-wide limit has a single
 /// counter, under the empty value.
 ///
 /// A counter is idle if it is indistinguishable from a new one. Idle counters are dropped when others are added, and a missing

@@ -47,7 +47,7 @@ impl ResourceState {
         CounterMemory { bytes, team: self.memory_charged_to }
     }
 
-    /// Whether granting a request could add a counter to the limit: for its key, consumer or subject (`scope_value`), for the
+    /// Whether granting a request could add a counter to the limit: for its scope value, for the
     /// consumer's budget, or for tracking the consumer's usage.
     pub(crate) fn lacks_counter(
         &self,
@@ -57,7 +57,7 @@ impl ResourceState {
         budget: Option<&Budget>,
     ) -> bool {
         let LimitState { counters, shares, by_consumer, .. } = &self.limits[limit_index];
-        // A budget is a group of consumers. Its share of the limit has counters of its own.
+        // A budget's share of the limit has counters of its own.
         let share = budget.and_then(|budget| shares.iter().find(|share| share.budget == budget.name));
         let share_lacks_counter = share.is_some_and(|share| !share.used.contains(scope_value));
         if !counters.contains(scope_value) || share_lacks_counter {

@@ -1,7 +1,7 @@
 //! Permits that hold slots, or whose cost a release can still correct (settle).
 //!
 //! A permit allows one call. A *slot* is its place in a concurrency limit, which it holds under a *lease* that expires unless the
-//! client renews it. A permit without a lease is stored only while it is *settleable*.
+//! client renews it. A permit without a lease is stored only while it is settleable.
 //!
 //! A grant calls `insert`, a renewal `extend`, and a release `remove`. If no release comes, `expire_next` ends the lease, and
 //! `forget_next` removes the record once its slots are free.
@@ -27,7 +27,7 @@ pub(crate) const MAX_SETTLEABLE_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1
 /// Documented in the public API.
 pub(crate) const MAX_LEASED_IN_ALL: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
-/// How much a permit counts against the quota of its team, the group of access tokens that requested it.
+/// How much a permit counts against the quota of its team.
 const WEIGHT_PER_PERMIT: u64 = 1;
 
 /// All stored permits, indexed by their expiry.
@@ -88,7 +88,6 @@ impl Permits {
 
     /// Looks up a permit that has not ended. The result does not depend on whether ended records have been removed yet.
     pub(crate) fn live(&self, id: PermitId, now: ClusterTime) -> Option<&Permit> {
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which treats expired permits as live.
         self.get(id).filter(|permit| crate::seeded_bug!("expired-revives") || now < permit.ends_at)
     }
 

@@ -58,7 +58,7 @@ pub(crate) struct Permit {
     /// The call was reported as throttled, failed or timed out before the permit was released.
     #[cbor(n(15), default, skip_if = "std::ops::Not::not")]
     pub reported: bool,
-    /// The team (group of access tokens) that requested the permit.
+    /// The team that requested the permit.
     #[n(16)]
     pub team: Option<TokenId>,
     #[cbor(n(17), default, skip_if = "Label::is_empty")]
@@ -100,7 +100,7 @@ pub(crate) struct Debited {
     pub budget: Option<Box<BudgetDebit>>,
 }
 
-/// A slot that a permit holds in one concurrency limit.
+/// A slot that a permit holds in one concurrency limit. It is freed `kept_for` after the permit's `ends_at`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Hold {
     #[n(0)]

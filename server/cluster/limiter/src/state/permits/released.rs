@@ -16,7 +16,7 @@ const CALLS_MAX: usize = 1_000;
 #[cbor(transparent)]
 pub(crate) struct ReleasedCalls(#[n(0)] CowMap<PermitId, ReleasedCall>);
 
-/// The key, operation, consumer, subject and team (group of access tokens) of a released permit.
+/// The key, operation, consumer, subject and team of a released permit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ReleasedCall {
     #[n(0)]

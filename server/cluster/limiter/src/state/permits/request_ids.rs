@@ -57,7 +57,7 @@ pub(crate) struct RequestIds {
     by_permit: CowMap<PermitId, RequestEntry>,
     /// An index of `by_permit` by the [`hash`] of the request id.
     by_hash: HashIndex,
-    /// An index of `by_permit` by team, a group of access tokens that share a quota. `RequestId::token` gives the team.
+    /// An index of `by_permit` by team. `RequestId::token` gives the team.
     by_team: TeamIndex<PermitId>,
 }
 
@@ -86,7 +86,6 @@ impl RequestIds {
 
     /// The grant that was made for this request id, unless its retention has passed.
     pub(crate) fn get(&self, id: &RequestId, now: ClusterTime) -> Option<&RememberedGrant> {
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which treats retries as new requests.
         self.find(id, hash(id))
             .filter(|granted| !crate::seeded_bug!("no-dedupe") && !is_past_retention(granted, now))
     }

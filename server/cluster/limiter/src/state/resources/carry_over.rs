@@ -29,7 +29,7 @@ impl ResourceState {
             .iter()
             .zip(predecessors)
             .map(|(limit, old_index)| match *old_index {
-                // The deliberate bug, which only tests enable, gives every limit new counters.
+                // The seeded bug gives every limit new counters.
                 Some(index) if !crate::seeded_bug!("refill-on-change") => {
                     self.carry_over(&old_states[index], &old, &old.limits[index], &new, limit, now)
                 }
@@ -55,7 +55,7 @@ impl ResourceState {
             now,
         );
 
-        // A share is the part of the limit that one budget (a group of consumers) may use. Its counters follow the windows of
+        // A share's counters follow the windows of
         // the whole limit, so converting them needs the whole limit with its counters.
         let old_whole = divided_limit(old, old_limit, &state.counters);
         let new_whole = divided_limit(new, new_limit, &counters);

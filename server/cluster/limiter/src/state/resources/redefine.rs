@@ -4,8 +4,7 @@
 //! consumed amount) of its *predecessor*, the matching limit in the old definition. `update` calls `redefine`, which finds the
 //! predecessors and calls `redefine_from` to replace the definition. `carry_over.rs` converts the counters.
 //!
-//! A resource has two definitions. The *written* definition is its owner's. The *effective* definition is enforced, and differs
-//! only in limits that are *tightened*: lowered to the amount that the vendor reports. A limit stays tightened unless the edit
+//! A limit stays tightened unless the edit
 //! changes it.
 //!
 //! `generation` is the revision number of the new definition.
@@ -117,8 +116,7 @@ impl ResourceState {
         // Carry the counters over.
         let old_tolerance = self.effective.dispatch_tolerance;
         self.install_definition(effective, predecessors, now);
-        // Allow for permits that were granted under a longer tolerance. `seeded_bug!` is false unless a test enables this
-        // deliberate bug, which skips this step as log version 1 does.
+        // Allow for permits that were granted under a longer tolerance.
         if version >= LogVersion::PERMITS_KEEP_DISPATCH_TOLERANCE
             && !crate::seeded_bug!("lower-tolerance-counts-for-all")
         {
@@ -189,7 +187,7 @@ impl ResourceState {
         }
     }
 
-    /// Makes past grants count for longer after the dispatch tolerance (the time that a call may take to reach the vendor) was
+    /// Makes past grants count for longer after the dispatch tolerance was
     /// lowered. Calls that were granted earlier may still arrive as late as the old tolerance allowed.
     fn count_longer(&mut self, lowered_by: Nanos) {
         if lowered_by.is_zero() {

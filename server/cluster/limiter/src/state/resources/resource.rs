@@ -1,7 +1,7 @@
 //! The state of a resource. `limits/limit.rs` has the state of its limits. `redefine.rs` and `vendor_figures/tighten.rs`
 //! change its definition.
 //!
-//! Besides the limits, `availability` and `conditions` can block a *key* (a vendor credential) or the whole resource.
+//! Besides the limits, `availability` and `conditions` can block a key or the whole resource.
 //! [`ResourceState::gate`] combines these two. It leaves out `restrictions`, which concern groups of calls.
 
 use minicbor::{Decode, Encode};

@@ -7,8 +7,6 @@
 //!   gap of one minute touches at most seven such windows, so 700 calls are debited from the daily quota.
 //! * A *pause* stops the whole resource until the unknown calls no longer count against the limit. It is needed if the worst case
 //!   is unknown, or would use up the limit. In the example, the limit of 100 calls needs a pause of about 10 s.
-//!
-//! A limit's *scope* says whether it has one counter for the resource, or one for each key, consumer or subject.
 
 use crate::{
     counter::{RateCounter, Slots, counts_for, counts_since, most_within},
@@ -28,7 +26,6 @@ impl ResourceState {
     /// Empties all concurrency limits, so that no permit holds a slot.
     pub(crate) fn free_slots(&mut self) {
         for (limit, state) in self.effective.limits.iter().zip(&mut self.limits) {
-            // A *share* is a budget's part of the limit, and has counters of its own.
             let of_shares = state.shares.iter_mut().map(|share| &mut share.used);
             for counters in of_shares.chain([&mut state.counters]) {
                 if let Counters::Slots(slots) = counters {

@@ -18,7 +18,7 @@ const MAX_RESULTS: usize = 10_000;
 /// The maximum size of a resource's cached results, as measured by [`CachedResult::weight`]. Documented in the public API.
 const MAX_BYTES: u64 = 16 << 20;
 
-/// Calls in flight and cached results, by coalesce key (the client's name for the call).
+/// Calls in flight and cached results, by coalesce key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Coalesced {
     calls: CowMap<CoalesceKey, CallInFlight>,
@@ -54,7 +54,7 @@ pub(crate) struct CachedResult {
     /// When the result expires. It may be removed later than that.
     #[n(2)]
     pub until: ClusterTime,
-    /// The team (group of access tokens) that made the call.
+    /// The team that made the call.
     #[n(3)]
     pub team: Option<TokenId>,
 }
@@ -163,7 +163,7 @@ impl Coalesced {
     }
 }
 
-/// The keys that start with `prefix` and belong to the same team (group of access tokens). They are adjacent in the sorted map.
+/// The keys that start with `prefix` and belong to the same team. They are adjacent in the sorted map.
 fn keys_under<V: Clone>(map: &CowMap<CoalesceKey, V>, prefix: &CoalesceKey) -> Vec<CoalesceKey> {
     let mut keys = Vec::new();
     // `iter_after` skips the key that equals the prefix.

@@ -26,7 +26,7 @@ const IN_FLIGHT_MAX: usize = 100_000;
 /// The maximum number of expired entries that each insertion into `in_flight` removes.
 const EXPIRED_PER_INSERTION: usize = 2;
 
-/// The hash of a resource name, a cache key prefix, and the teams (groups of access tokens) to which an invalidation applies.
+/// The hash of a resource name, a cache key prefix, and the teams to which an invalidation applies.
 pub(crate) type PrefixHash = u64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]

@@ -1,7 +1,7 @@
 //! An index of the cached results of all resources by expiry. It bounds their total number and size.
 //!
-//! A result is cached under its *coalesce key*, which identical calls share. Its *weight* is its approximate memory use in bytes.
-//! The weight also counts against the quota of the result's *team*, which is a group of tokens.
+//! A result is cached under its coalesce key. Its *weight* is its approximate memory use in bytes.
+//! The weight also counts against the quota of the result's team.
 
 use crate::{
     model::{ClusterTime, CoalesceKey, ResourceName, TokenId},

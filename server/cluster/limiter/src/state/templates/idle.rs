@@ -1,7 +1,7 @@
 //! Decides whether an idle instance can be removed to save memory.
 //!
-//! An instance is a resource that was created on demand from a template, such as `hubspot/acme` from `hubspot/*`. The next
-//! request would create it again, so removing it is safe only if a new instance would behave in the same way.
+//! The next
+//! request would create the instance again, so removing it is safe only if a new instance would behave in the same way.
 
 use crate::{
     counter::{CounterParams, RateCounter},
@@ -33,7 +33,6 @@ impl ResourceState {
     ///
     /// The template's counters must be unused too. Restoring a backup can debit them, and a new instance would copy that debit.
     pub(crate) fn equals_new_instance(&self, template: &ResourceState, now: Stamp) -> bool {
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which ignores the counters.
         let is_unused = self.in_use_for(now).is_zero() || crate::seeded_bug!("used-instance-is-removed");
         is_unused
             && self.has_forgotten_feedback(now.cluster)

@@ -3,8 +3,8 @@
 //! A template has counters and pauses like any resource, and a new instance is a copy of them. So whatever a restore debits from
 //! the template, and any pause of the template, also covers instances that are created later.
 //!
-//! For example, the first request for `hubspot/acme` creates that instance from the template `hubspot/*`. A template can have
-//! many instances, so its changes are queued, and each instance applies (*follows*) them later.
+//! A template can have
+//! many instances, so its changes are queued, and each instance follows them later.
 
 use minicbor::{Decode, Encode};
 
@@ -169,7 +169,6 @@ impl ResourceState {
         let is_more_specific = own_template.is_template_for(&change.template);
         let mut closed_circuits = Vec::new();
         match &change.event {
-            // `seeded_bug!` is false unless a test enables this deliberate bug, which skips the change.
             TemplateEvent::Defined(_) if is_own_template && crate::seeded_bug!("instance-misses-change") => {}
             TemplateEvent::Defined(template) if is_own_template || is_more_specific => {
                 self.join(template, change.number, permits, version, now);

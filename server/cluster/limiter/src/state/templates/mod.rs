@@ -1,8 +1,7 @@
-//! Tracks templates and their instances. A template, such as `hubspot/*`, is a definition from which resources (instances), such
-//! as `hubspot/acme`, are created on demand.
+//! Tracks templates and their instances.
 //!
 //! A template can have too many instances to update in one Raft log entry. So its changes are queued here, and the instances
-//! apply (*follow*) them over several entries, in name order. An index also schedules the checks that remove idle instances.
+//! follow them over several entries, in name order. An index also schedules the checks that remove idle instances.
 
 pub(super) mod idle;
 pub(super) mod instance;

@@ -4,11 +4,9 @@
 //! **Invariant:** a rate limit of the new definition starts with at least the use that the old limits have counted for its calls,
 //! up to its amount. A limit that the new definition lacks is remembered while it is in use, because it may come back.
 //!
-//! *Use* is the amount of a limit that has been consumed. An *override* is a definition of its own for a resource that was
-//! created from a template (an *instance*). A new limit's *predecessor* is the old limit whose counters it inherits. A new limit
+//! *Use* is the amount of a limit that has been consumed.
+//! A new limit's *predecessor* is the old limit whose counters it inherits. A new limit
 //! without a predecessor is taken to *replace* the old limits that the change removes.
-//!
-//! The *written* definition is the owner's. The *effective* definition is the enforced one, and may have lower amounts.
 
 use std::mem;
 
@@ -34,7 +32,6 @@ impl ResourceState {
         let predecessors = self.predecessors_for_take_over(&definition, now);
         self.redefine_from(&predecessors, definition, generation, permits, version, now);
         let dropped_earlier = mem::take(&mut self.dropped_limits);
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which forgets all use.
         if crate::seeded_bug!("override-refills") {
             let new = self.effective.clone();
             self.limits = new.limits.iter().map(|limit| self.fresh_limit(&new, limit, now)).collect();

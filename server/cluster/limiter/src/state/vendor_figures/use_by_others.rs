@@ -1,6 +1,6 @@
-//! Tracks how much of a rate limit is used by callers outside Tollgate (*use by others*).
+//! Tracks a rate limit's use by others.
 //!
-//! A *figure* is the remaining quota that a vendor's response states. If the vendor says that 30 calls remain while Tollgate's
+//! If the vendor says that 30 calls remain while Tollgate's
 //! counter has 100 left, others have used 70. That use is debited from the limit's own counters, so budgets, the choice of a key
 //! and estimates see it like any other use. This table remembers each debit, so that it can be refunded if later figures show
 //! less use.
@@ -33,7 +33,7 @@ use crate::{
 /// a throttled call, but after the vendor resets the quota, requests may wait this long for nothing.
 pub(crate) const PROBE_INTERVAL: Nanos = Nanos::from_secs(5 * 60);
 
-/// The use by others of one limit, by the key, consumer or subject that the limit counts by.
+/// The use by others of one limit, by scope value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct UseByOthers {
     #[n(0)]

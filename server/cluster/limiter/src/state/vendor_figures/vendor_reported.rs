@@ -1,11 +1,11 @@
-//! The vendor's reports about one limit, by scope value (the key, consumer or subject that the limit counts by).
+//! The vendor's reports about one limit, by scope value.
 //!
-//! A scope value that the vendor blocks is *held*: no permit is granted for it until the block ends. The waiting requests are
+//! No permit is granted for a scope value that the vendor blocks, until the block ends. The waiting requests are
 //! then granted gradually, under a ramp ([`Pace`]) that each permit debits. The limit itself does not change, and applies as
 //! usual after the ramp.
 //!
-//! Responses may also state the limit's size (its *amount*) and the remaining quota (a *figure*). A figure that is lower than
-//! expected reveals *use by others*: calls by programs outside Tollgate.
+//! Responses may also state the limit's size (its *amount*) and the remaining quota. A figure that is lower than
+//! expected reveals use by others.
 //!
 //! Responses can arrive out of order. Permit ids rise with each grant, so they show which response is about the newer call.
 
@@ -223,7 +223,6 @@ impl VendorReported {
     pub(crate) fn note_suspicious_use(&mut self, scope_value: &Label, is_suspicious: bool) -> bool {
         let Some(entry) = self.by_scope_value.get_mut(scope_value) else { return false };
         let was_previous_suspicious = std::mem::replace(&mut entry.awaits_confirmation, is_suspicious);
-        // `seeded_bug!` is false unless a test enables this deliberate bug, which never confirms the use.
         was_previous_suspicious && is_suspicious && !crate::seeded_bug!("confirmed-use-is-doubted")
     }
 

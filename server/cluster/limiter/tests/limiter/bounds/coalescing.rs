@@ -1,6 +1,4 @@
 //! Tests of the bounds on coalesced calls and cached results, and of the order of eviction.
-//!
-//! Requests with the same coalesce key share one vendor call: the first request gets a permit, and the others get its result.
 use tollgate_limiter::*;
 
 const KIB: u64 = 1 << 10;

@@ -1,7 +1,7 @@
 //! Checks that the vendor never sees more than a limit allows, for any delay within the tolerance and any allowed clock skew.
 //!
 //! Each property test runs random requests against a counter, and replays the granted calls
-//! against a model of the vendor's limit. The *tolerance* is the longest time that a call may take from its grant to the vendor.
+//! against a model of the vendor's limit.
 
 use std::collections::BTreeMap;
 

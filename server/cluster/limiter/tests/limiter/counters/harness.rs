@@ -12,7 +12,7 @@ pub const HOUR_NS: u64 = 3600 * NANOS_PER_SECOND;
 /// For `fixed_window`: the vendor's clock agrees with ours.
 pub const NO_SKEW: u64 = 0;
 
-/// A limit and its dispatch tolerance, which is the longest time between the grant of a call and its arrival at the vendor.
+/// A limit and its dispatch tolerance.
 #[derive(Clone, Debug)]
 pub struct LimitConfig {
     pub kind: LimitKind,

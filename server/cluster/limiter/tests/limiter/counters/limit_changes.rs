@@ -1,7 +1,7 @@
 //! Tests `RateCounter::carry`, which converts a counter when its limit is edited. The edit must never refill the limit.
 //!
-//! Most tests run random calls under the old limit, and then switch to the new limit. The *tolerance* is how long a call may take
-//! to reach the vendor. An *epoch window* is aligned to the clock, and a *first-request window* opens with its first call.
+//! Most tests run random calls under the old limit, and then switch to the new limit.
+//! An *epoch window* is aligned to the clock, and a *first-request window* opens with its first call.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,4 @@
-//! Parses the budgets in golden scripts. A budget gives a group of consumers a percentage of a resource's limits.
+//! Parses the budgets in golden scripts.
 
 use tollgate_limiter::{Budget, BudgetName, BudgetShare, LimitName, OpenHours, Schedule, TimeZoneName};
 

@@ -183,7 +183,7 @@ fn alternative(text: &str) -> Parsed<Alternative> {
     Ok(alternative)
 }
 
-/// Parses `max_instances=`, which bounds how many resources a template such as `crm/*` may create. Returns `None` for an ordinary
+/// Parses `max_instances=`, which bounds how many instances a template may create. Returns `None` for an ordinary
 /// resource without that argument.
 fn instance_rules(args: &mut ArgumentConsumer, name: &ResourceName) -> Parsed<Option<InstanceRules>> {
     let max = optional_arg(args, "max_instances")?;

@@ -1,6 +1,4 @@
 //! Behaviour that all responses share: leader metadata, deadlines, order, and status codes.
-//!
-//! The fake replica `reply_by_cost` grants the permit `p0-<cost in hex>` for any cost below `DENIED_COST`.
 
 use std::time::Duration;
 

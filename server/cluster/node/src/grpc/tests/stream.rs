@@ -1,6 +1,4 @@
 //! `StreamPermits`: responses by id, back-pressure, cancellation, and the end of a stream.
-//!
-//! The fake replica `reply_by_cost` grants the permit `p0-<cost>` for any cost below `DENIED_COST`.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,6 +1,4 @@
 //! Requests that wait in the queue: how long they may wait, which responses they get, and that they block no other calls.
-//!
-//! The fake replica `reply_by_cost` grants the permit `p0-<cost>` for any cost below `DENIED_COST`.
 
 use std::time::Duration;
 

@@ -51,8 +51,8 @@ pub async fn get(mut request: PlainRequest) -> PlainResult {
     Ok(respond(StatusCode::OK, &answer))
 }
 
-/// Explains why a resource does or does not grant permits. For a template such as `hubspot/*`, also fetches a summary of its
-/// instances (the resources created from it) from the overview.
+/// Explains why a resource does or does not grant permits. For a template, also fetches a summary of its
+/// instances from the overview.
 async fn fetch_explanation(request: &PlainRequest, name: &str) -> Result<Explanation, Error> {
     let usage: GetResourceUsageResponse = request.call("ResourceService/GetResourceUsage").await?;
     let explanation = explain(&usage);

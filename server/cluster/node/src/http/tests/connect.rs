@@ -1,7 +1,4 @@
 //! Connect's protocol for calls with one response.
-//!
-//! The fake replica `reply_by_cost` grants the permit `p0-<cost>` for a cost below 100, and fails with "resource not found" above
-//! 100.
 
 use prost::Message;
 use serde_json::json;

@@ -1,5 +1,4 @@
-//! Tests the plain JSON routes under `/v1`. The fake replica `reply_by_cost` grants the permit `p0-<cost>` for a cost below 100,
-//! and denies a cost of 100 with a retry delay of 1.5 s.
+//! Tests the plain JSON routes under `/v1`.
 
 use serde_json::json;
 use tollgate_definitions::{

@@ -1,6 +1,6 @@
 //! Connect's streaming protocol, over a connection of HTTP/2.
 //!
-//! Each message starts with a flag byte and a 4-byte length. The fake replica `reply_by_cost` grants the permit `p0-<cost>`.
+//! Each message starts with a flag byte and a 4-byte length.
 
 use std::{io, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Tests the streaming body reader. An excerpt is a small copy of a JSON document with only the wanted fields.
+//! Tests the streaming body reader.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};

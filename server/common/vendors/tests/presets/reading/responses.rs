@@ -1,6 +1,5 @@
 //! Tests of whole responses: which responses are refusals, and how long to wait after them.
 //!
-//! A refusal is a vendor's rate limit error. A `Profile` holds the rules for reading a vendor's responses.
 //! Every response arrives at 10:00:00 UTC, which is the Unix time 1795341600.
 
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::match_preset_route;
 
 /// The columns are a call's vendor, method and URL, followed by its expected `idempotent` setting, operation and subject.
-/// `-` means none. The operation is the kind of call, and the subject is the entity that it accesses, such as a mailbox.
+/// `-` means none.
 const CALLS: &str = "
     airtable        PUT    /v0/appA/People                                               false -              appA
     airtable        PUT    /v0/appA/People/rec1                                          -     -              appA

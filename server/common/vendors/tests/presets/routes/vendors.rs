@@ -6,7 +6,7 @@ use tollgate_vendors::preset::Presets;
 use super::match_preset_route;
 
 /// The columns are a call's vendor, method and URL, followed by its expected operation and subject.
-/// `-` means none. The operation is the kind of call, and the subject is the entity that it accesses, such as a mailbox.
+/// `-` means none.
 const CALLS: &str = "
     hubspot    POST   /crm/v3/objects/contacts/batch/upsert                  batch                      -
     hubspot    POST   /crm/v4/associations/contacts/companies/batch/labels/archive batch -

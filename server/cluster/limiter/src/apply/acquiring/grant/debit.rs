@@ -1,7 +1,5 @@
 //! Takes the amounts and the concurrency slots of a grant from a resource's counters. A [`NewPermit`] lists them, so that the
 //! permit's release can correct the amounts and free the slots.
-//!
-//! `seeded_bug!` marks a deliberate bug that a test can switch on, to prove that the tests detect it. It is false otherwise.
 
 use super::new_permit::NewPermit;
 use crate::{
@@ -16,8 +14,7 @@ use crate::{
 
 /// Debits the request from each limit that has room for it, and adds the debits and the slots to `new_permit`.
 ///
-/// A `Demand` is the amount that the request needs from one limit. In a granted request, only a shadow limit, which is counted but
-/// not enforced, can lack room.
+/// In a granted request, only a shadow limit can lack room.
 pub(super) fn debit_limits(
     state: &mut ResourceState,
     consumer: &Label,
@@ -56,7 +53,7 @@ pub(super) fn debit_limits(
                     _ => counter.debit(params, demand.amount, now),
                 };
                 set_arrival_expectations(counter, params, &debit, definition, demand, log_version);
-                // Also debit the consumer's budget (its share of the limit), if the resource has budgets.
+                // Also debit the consumer's budget, if the resource has budgets.
                 let whole = LimitCounter { params, counter: Some(counter) };
                 let budget = budget_context.map(|budget_context| {
                     Box::new(budget_context.debit(whole, shares, by_consumer, demand, now))
@@ -116,7 +113,7 @@ fn set_arrival_expectations(
     }
     if log_version >= LogVersion::BUCKETS_EXPECT_LATE_CALLS {
         // A token bucket normally holds back some capacity for calls that reach the vendor late. Turn that off if
-        // budgets have reserves (guaranteed shares) of the bucket: a reserve must always be available, and unused
+        // budgets have reserves of the bucket: a reserve must always be available, and unused
         // reserves already provide the same margin.
         counter.expect_late_calls(!resource.has_reserves_of(&resource.limits[demand.limit].name));
     }

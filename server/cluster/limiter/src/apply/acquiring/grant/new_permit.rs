@@ -3,8 +3,7 @@
 //! A permit with a lease ends when the lease expires. Any other permit is kept for the resource's `settle_within`, so that its
 //! release can correct the cost.
 //!
-//! A `Demand` is the amount that the request needs from one limit. A *shadow* limit is counted but not enforced, so its slots
-//! expire like a lease although the client gets no lease.
+//! The slots of a shadow limit expire like a lease, although the client gets no lease.
 
 use crate::{
     apply::acquiring::request::Demand,

@@ -1,7 +1,4 @@
 //! Builds the [`Grant`] that the client receives: its deadline, its lease, its slots, and the amount that each limit has left.
-//!
-//! A [`Demand`] is the amount that the request needs from one limit, and a [`Hold`] is a slot that its permit has taken. A
-//! *shadow* limit is counted and reported, but not enforced.
 
 use smallvec::SmallVec;
 

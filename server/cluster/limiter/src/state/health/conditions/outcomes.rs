@@ -1,4 +1,4 @@
-//! Passes the outcome of a call to the circuit breakers of its resource and of its key (vendor credential).
+//! Passes the outcome of a call to the circuit breakers of its resource and of its key.
 //!
 //! A breaker that the resource defines counts successes and failures, such as a 500. Every key also has a built-in breaker,
 //! which opens only if the vendor rejects the key.

@@ -1,4 +1,4 @@
-//! The paces (temporarily reduced rates) with which log versions 4 and 5 slow down after throttling. Only the replay of their
+//! The paces with which log versions 4 and 5 slow down after throttling. Only the replay of their
 //! entries uses this, so its behaviour must not change.
 //!
 //! Such a pace stays flat before it rises. In version 5 it is also *probing*: it rises in ever steeper linear segments, such as

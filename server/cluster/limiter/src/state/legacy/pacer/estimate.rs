@@ -4,7 +4,7 @@
 //! collects refusals (such as 429s) until they allow a conclusion. A refused rise confirms or raises the estimate. Refusals at
 //! the level lower it: sharply if they are *dense* (most calls), and in small steps if they are *thin* (occasional).
 //!
-//! The *pace* is the rate at which permits are granted now. A *cycle* is the time between two corrections of the estimate, and
+//! A *cycle* is the time between two corrections of the estimate, and
 //! its *mean* is the rate that the vendor accepted in it. `share(rate, n)` is `n` percent of a rate.
 //!
 //! Four kinds of vendor mislead the estimate:

@@ -1,5 +1,5 @@
-//! Finds the rate that a vendor really accepts, and keeps the *pace* (the rate of grants) just below it. Only the replay of log
-//! version 5 uses this. The entry point is `back_off`, which handles a *refusal*, such as a 429.
+//! Finds the rate that a vendor really accepts, and keeps the pace just below it. Only the replay of log
+//! version 5 uses this. The entry point is `back_off`, which handles a refusal.
 //!
 //! A single refusal is noise. Several close together (`load.rs`) start a cycle, like BBR's cruising and probing (Cardwell et al.,
 //! 2016, "BBR: Congestion-based congestion control"):
@@ -10,7 +10,7 @@
 //!
 //! `cycle.rs` has the times of these steps, and `estimate.rs` has their rate.
 //!
-//! A `Condition` is the health record of a key, a resource or a group of calls. `Rates` has the *full rate* that the limits allow
+//! `Rates` has the *full rate* that the limits allow
 //! (`by_limits`), and the `window` over which the accepted rate is measured.
 
 mod cycle;
@@ -33,7 +33,7 @@ use crate::{
 /// The first pause, unless the vendor has refused only a few of the calls.
 const PAUSE: Nanos = Nanos::from_secs(1);
 
-/// The first estimate after *thin* (occasional) refusals is at most this percentage of the full rate. The mean can be higher
+/// The first estimate after thin refusals is at most this percentage of the full rate. The mean can be higher
 /// after a burst.
 const THIN_PERCENT_MAX: u32 = 85;
 
@@ -136,7 +136,6 @@ impl Condition {
             return None;
         }
         self.load.record_refusal(refusal.cost, refusal.granted_at, rates.window, now);
-        // A *cluster* is a run of more refusals than noise explains.
         let since = self.load.cluster_since(now)?;
         // Refusals that are spread over more than a window are *thin* (occasional). Otherwise they are *dense*.
         Some(match self.load.mean_rate(since, now).filter(|_| now.since(since) > rates.window) {
