@@ -256,7 +256,7 @@ impl LogVersion {
 
     /// A wait holds only the refused call's subject unless it is known to concern more, and only its endpoint if the limit of its
     /// operation has room.
-    pub const WAITS_HOLD_FEWER_CALLS: LogVersion = LogVersion(7);
+    pub const WAITS_DELAY_FEWER_CALLS: LogVersion = LogVersion(7);
 
     /// A token's consumers can be patterns.
     pub const CONSUMER_PATTERNS: LogVersion = LogVersion(7);

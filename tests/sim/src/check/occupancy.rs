@@ -36,7 +36,7 @@ pub(super) fn only_concurrency_limit(resource: &Resource) -> Option<(&LimitName,
 }
 
 /// One permit's use of a slot.
-struct Hold {
+struct SlotUse {
     /// The real time of the grant.
     granted_at: Nanos,
     /// When the slot expires, unless it is released.
@@ -47,8 +47,8 @@ struct Hold {
     released_at: Option<Nanos>,
 }
 
-impl Hold {
-    /// Extends the hold, if a call that counts as unanswered from `now` would outlast it.
+impl SlotUse {
+    /// Extends the use, if a call that counts as unanswered from `now` would outlast it.
     fn keep_until_call_ends(&mut self, concurrency: &Concurrency, now: ClusterTime) {
         self.kept_until = self.kept_until.max(unanswered_call_end(concurrency, now).unwrap_or(now));
     }
@@ -70,12 +70,12 @@ impl Occupancy {
     /// Computes the occupancy of an unchanged resource whose only limit is `concurrency`.
     pub fn from_history(history: &History, resource: &ResourceName, concurrency: &Concurrency) -> Occupancy {
         let real_time = RealTimeIndex::from_history(history);
-        let holds = holds_by_permit(history, resource, concurrency, &real_time);
+        let uses = uses_by_permit(history, resource, concurrency, &real_time);
         let mut taken = Vec::new();
-        for hold in holds.values() {
-            let expires_at = hold.silent_until.unwrap_or(hold.kept_until);
-            let freed_at = hold.released_at.unwrap_or_else(|| real_time.when_reached(expires_at));
-            taken.push((hold.granted_at, freed_at + RECLAIM_SLACK));
+        for slot_use in uses.values() {
+            let expires_at = slot_use.silent_until.unwrap_or(slot_use.kept_until);
+            let freed_at = slot_use.released_at.unwrap_or_else(|| real_time.when_reached(expires_at));
+            taken.push((slot_use.granted_at, freed_at + RECLAIM_SLACK));
         }
         Occupancy { slots: concurrency.slots, taken }
     }
@@ -111,59 +111,59 @@ impl Occupancy {
 }
 
 /// Replays the log to find when each permit of the resource took its slot, and how long it may have kept it.
-fn holds_by_permit(
+fn uses_by_permit(
     history: &History,
     resource: &ResourceName,
     concurrency: &Concurrency,
     real_time: &RealTimeIndex,
-) -> BTreeMap<PermitId, Hold> {
-    let mut holds = BTreeMap::<PermitId, Hold>::new();
-    let unanswered = unanswered::holds(history, resource, concurrency);
+) -> BTreeMap<PermitId, SlotUse> {
+    let mut uses = BTreeMap::<PermitId, SlotUse>::new();
+    let unanswered = unanswered::kept_slots(history, resource, concurrency);
     for step in steps(history) {
         let Some(at) = real_time.when_applied(step.log_position.index) else { continue };
         let now = step.now.cluster;
         if let Some((target, grant)) = step.new_grant() {
             if target.resource == resource {
                 let kept_until = now + grant.lease.unwrap_or_default() + kept_after_lease(concurrency);
-                holds.insert(
+                uses.insert(
                     grant.permit,
-                    Hold { granted_at: at, kept_until, silent_until: None, released_at: None },
+                    SlotUse { granted_at: at, kept_until, silent_until: None, released_at: None },
                 );
             }
         } else if let Some(permit) = step.ended_permit()
-            && let Some(hold) = holds.get_mut(&permit)
+            && let Some(slot_use) = uses.get_mut(&permit)
         {
             match unanswered.get(&permit) {
                 // The vendor gave no response and may still be working, so the slot outlasts the release.
-                Some(held) => hold.kept_until = held.latest_end,
-                None => hold.released_at = Some(at),
+                Some(held) => slot_use.kept_until = held.latest_end,
+                None => slot_use.released_at = Some(at),
             }
         } else {
-            update_expiry(&mut holds, &step, concurrency);
+            update_expiry(&mut uses, &step, concurrency);
         }
     }
-    holds
+    uses
 }
 
 /// Applies a step that renews a permit, or that reports that its holder's heartbeats have stopped or resumed.
-fn update_expiry(holds: &mut BTreeMap<PermitId, Hold>, step: &Step, concurrency: &Concurrency) {
+fn update_expiry(uses: &mut BTreeMap<PermitId, SlotUse>, step: &Step, concurrency: &Concurrency) {
     let now = step.now.cluster;
     match (step.command, step.result) {
         (Command::Renew(renew), Ok(CommandOutcome::Renewed(lease))) => {
-            let Some(hold) = holds.get_mut(&renew.permit) else { return };
-            hold.kept_until = hold.kept_until.max(now + *lease + kept_after_lease(concurrency));
-            hold.silent_until = None;
+            let Some(slot_use) = uses.get_mut(&renew.permit) else { return };
+            slot_use.kept_until = slot_use.kept_until.max(now + *lease + kept_after_lease(concurrency));
+            slot_use.silent_until = None;
         }
         (Command::MarkSilent(permit), Ok(_)) => {
-            let Some(hold) = holds.get_mut(permit) else { return };
-            hold.keep_until_call_ends(concurrency, now);
-            hold.silent_until = unanswered_call_end(concurrency, now);
+            let Some(slot_use) = uses.get_mut(permit) else { return };
+            slot_use.keep_until_call_ends(concurrency, now);
+            slot_use.silent_until = unanswered_call_end(concurrency, now);
         }
         (Command::MarkAlive(permit), Ok(_)) => {
-            let Some(hold) = holds.get_mut(permit) else { return };
+            let Some(slot_use) = uses.get_mut(permit) else { return };
             // The slot follows its lease again, but the limiter does not undo an extension that the silence has caused.
-            hold.keep_until_call_ends(concurrency, now);
-            hold.silent_until = None;
+            slot_use.keep_until_call_ends(concurrency, now);
+            slot_use.silent_until = None;
         }
         _ => {}
     }

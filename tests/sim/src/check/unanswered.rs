@@ -1,7 +1,7 @@
 //! Checks S2 for vendor calls that got no response. The vendor may still be working on such a call, so its slot stays taken
-//! after the release. This extra time is the hold.
+//! after the release. This extra time is the keep time.
 //!
-//! The hold is the limit's `unanswered_hold`, if that is set. Otherwise it lasts at least a third of the call's age, and
+//! The keep time is the limit's `unanswered_hold`, if that is set. Otherwise it lasts at least a third of the call's age, and
 //! until the fastest successful call would have ended, unless the slot expires first. While two attempts of a call hold
 //! slots, a retry gets no slot. [`reuse`](super::reuse) checks that the slot is freed in time.
 //!
@@ -21,23 +21,23 @@ use super::{
 };
 use crate::history::History;
 
-/// After this many served calls of its endpoint, a hold is at most twice as long as the slowest served call of any endpoint.
+/// After this many served calls of its endpoint, a keep time is at most twice as long as the slowest served call of any endpoint.
 const SERVED_CALLS_MIN: usize = 8;
 
 /// The time for which an unanswered call keeps its slot.
-pub(super) struct Hold {
+pub(super) struct KeptSlot {
     /// The id that all attempts of the call share.
     call_id: Option<CallId>,
     /// The log position of the release.
     released_at: LogPosition,
-    /// The earliest end of the hold.
+    /// The earliest end of the keep time.
     earliest_end: ClusterTime,
-    /// The latest end of the hold. It is valid only until the vendor refuses a call, which may lengthen holds.
+    /// The latest end of the keep time. It is valid only until the vendor refuses a call, which may lengthen keep times.
     pub latest_end: ClusterTime,
 }
 
-impl Hold {
-    /// Whether the hold has begun before `step`, and cannot have ended yet.
+impl KeptSlot {
+    /// Whether the keep time has begun before `step`, and cannot have ended yet.
     fn is_in_force_at(&self, step: &Step) -> bool {
         self.released_at < step.log_position && step.now.cluster < self.earliest_end
     }
@@ -49,8 +49,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
     let Some((name, _)) = &history.account else { return };
     let resource = first_definition(history, name);
     let Some((_, concurrency)) = resource.and_then(only_concurrency_limit) else { return };
-    let holds = holds(history, name, concurrency);
-    verdict.count("S2 unanswered calls", holds.len() as u64);
+    let kept_slots = kept_slots(history, name, concurrency);
+    verdict.count("S2 unanswered calls", kept_slots.len() as u64);
     let mut last_permit_by_slot = BTreeMap::new();
     for step in steps(history) {
         // The call of a silent worker can move to another slot. `running_calls` checks that it counts.
@@ -67,8 +67,8 @@ pub fn check(history: &History, verdict: &mut Verdict) {
             None => None,
         };
         if previous_holder
-            .and_then(|permit| holds.get(&permit))
-            .is_some_and(|hold| hold.is_in_force_at(&step))
+            .and_then(|permit| kept_slots.get(&permit))
+            .is_some_and(|kept| kept.is_in_force_at(&step))
         {
             verdict.add_violation(
                 "S2",
@@ -80,7 +80,10 @@ pub fn check(history: &History, verdict: &mut Verdict) {
         // A retry must wait while two earlier attempts of its call hold slots.
         let call_id = step.acquire().and_then(|acquire| acquire.call_id);
         if call_id.is_some()
-            && holds.values().filter(|hold| hold.call_id == call_id && hold.is_in_force_at(&step)).count()
+            && kept_slots
+                .values()
+                .filter(|kept| kept.call_id == call_id && kept.is_in_force_at(&step))
+                .count()
                 >= 2
         {
             verdict.add_violation(
@@ -110,15 +113,15 @@ pub(super) fn calls_unanswered_twice(history: &History) -> BTreeSet<CallId> {
     twice
 }
 
-/// The holds of a resource's unanswered calls. Its permits are never renewed.
-pub(super) fn holds(
+/// The kept slots of a resource's unanswered calls. Its permits are never renewed.
+pub(super) fn kept_slots(
     history: &History,
     resource: &ResourceName,
     concurrency: &Concurrency,
-) -> BTreeMap<PermitId, Hold> {
+) -> BTreeMap<PermitId, KeptSlot> {
     let mut open_calls = BTreeMap::new();
     let mut served = Vec::new();
-    let mut holds = BTreeMap::new();
+    let mut kept_slots = BTreeMap::new();
     for step in steps(history) {
         let now = step.now.cluster;
         if let Some(grant) = step.new_grant_for(resource) {
@@ -136,19 +139,24 @@ pub(super) fn holds(
             let (earliest_end, latest_end) = match concurrency.unanswered_hold {
                 Some(configured) => (now + configured, now + configured),
                 None if release.worker_may_be_gone => {
-                    (call.earliest_hold_end(now, &served), call.slot_expires_at)
+                    (call.earliest_keep_end(now, &served), call.slot_expires_at)
                 }
-                None => (call.earliest_hold_end(now, &served), call.latest_hold_end(now, &served)),
+                None => (call.earliest_keep_end(now, &served), call.latest_keep_end(now, &served)),
             };
-            holds.insert(
+            kept_slots.insert(
                 release.permit,
-                Hold { call_id: release.call_id, released_at: step.log_position, earliest_end, latest_end },
+                KeptSlot {
+                    call_id: release.call_id,
+                    released_at: step.log_position,
+                    earliest_end,
+                    latest_end,
+                },
             );
         } else if release.outcome == CallOutcome::Ok {
             served.push(ServedCall { endpoint: call.endpoint, duration: now.since(call.granted_at) });
         }
     }
-    holds
+    kept_slots
 }
 
 /// A call that the vendor answered successfully.
@@ -157,7 +165,7 @@ struct ServedCall<'a> {
     duration: Nanos,
 }
 
-/// A call between its grant and its release. The methods bound its hold, if it is released as unanswered at `now`.
+/// A call between its grant and its release. The methods bound its keep time, if it is released as unanswered at `now`.
 struct OpenCall<'a> {
     endpoint: Option<&'a Label>,
     granted_at: ClusterTime,
@@ -165,7 +173,7 @@ struct OpenCall<'a> {
 }
 
 impl OpenCall<'_> {
-    fn earliest_hold_end(&self, now: ClusterTime, served: &[ServedCall]) -> ClusterTime {
+    fn earliest_keep_end(&self, now: ClusterTime, served: &[ServedCall]) -> ClusterTime {
         let mut end = self.third_of_age_after(now);
         if let Some(fastest) = served.iter().map(|call| call.duration).min() {
             end = end.max(self.granted_at + fastest);
@@ -173,7 +181,7 @@ impl OpenCall<'_> {
         end.min(self.slot_expires_at)
     }
 
-    fn latest_hold_end(&self, now: ClusterTime, served: &[ServedCall]) -> ClusterTime {
+    fn latest_keep_end(&self, now: ClusterTime, served: &[ServedCall]) -> ClusterTime {
         let served_at_endpoint = served.iter().filter(|call| call.endpoint == self.endpoint).count();
         match served.iter().map(|call| call.duration).max() {
             Some(slowest) if served_at_endpoint >= SERVED_CALLS_MIN => {

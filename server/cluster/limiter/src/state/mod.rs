@@ -40,13 +40,13 @@ pub(crate) use legacy::{
     usable_slots::{SlotRefusal, UsableSlots},
 };
 pub(crate) use limits::{
-    budget::{BudgetDebit, ByConsumer, DividedLimit, MAX_CONSUMERS, Share, ShareDebit, ShareHold, ShareId},
+    budget::{BudgetDebit, ByConsumer, DividedLimit, MAX_CONSUMERS, Share, ShareDebit, ShareId, ShareSlot},
     limit::{Counters, LimitId, LimitState, counter_params_of},
     scoped::Scoped,
     weight::{CounterMemory, MAX_COUNTER_BYTES},
 };
 pub(crate) use permits::{
-    Debited, Debits, Hold, Holds, MAX_LEASED_IN_ALL, MAX_SETTLEABLE_IN_ALL, Permit, Permits,
+    Debited, Debits, MAX_LEASED_IN_ALL, MAX_SETTLEABLE_IN_ALL, Permit, PermitSlot, PermitSlots, Permits,
     durations::Durations,
     released::{ReleasedCall, ReleasedCalls},
     request_ids::{Fingerprint, MAX_REQUEST_IDS, RememberedGrant, RequestIds},

@@ -229,7 +229,7 @@ fn describe_exhausted(
     let allowed_in = budget_wait.map_or(Nanos::ZERO, |wait| wait.allowed_in);
     let cause = budget_wait.map(|wait| wait.cause);
     let is_blocked_by_vendor =
-        !state.limits[demand.limit].reported.held_for(&demand.scope_value, now.cluster).is_zero();
+        !state.limits[demand.limit].reported.blocked_for(&demand.scope_value, now.cluster).is_zero();
     ExhaustedLimit {
         waits_for_slot: limit.kind.concurrency().is_some()
             && !is_blocked_by_vendor

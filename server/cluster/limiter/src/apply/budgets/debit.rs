@@ -13,7 +13,7 @@ use crate::{
     model::{ClusterTime, Label, PermitId, Scope, Stamp},
     state::{
         BudgetDebit, ByConsumer, Counters, Debited, LimitState, MAX_CONSUMERS, Scoped, Share, ShareDebit,
-        ShareHold,
+        ShareSlot,
     },
 };
 
@@ -76,7 +76,7 @@ impl BudgetContext<'_> {
         permit: PermitId,
         now: ClusterTime,
         reclaim_at: ClusterTime,
-    ) -> Option<ShareHold> {
+    ) -> Option<ShareSlot> {
         self.own_share(shares)?.hold(&demand.scope_value, permit, now, reclaim_at)
     }
 

@@ -51,10 +51,10 @@ pub(crate) fn record_outcome(
 fn has_lower_limit(state: &ResourceState, call: &ReportedCall, now: Stamp) -> bool {
     if let Some(permit) = call.stored_permit {
         // Check each concurrency limit in which the permit holds a slot.
-        for hold in &permit.holds {
-            let Some(limit_index) = state.position(hold.limit) else { continue };
+        for slot in &permit.slots {
+            let Some(limit_index) = state.position(slot.limit) else { continue };
             let has_fewer_slots =
-                state.limits[limit_index].restricted_slots.get(&hold.scope_value, now.cluster).is_some();
+                state.limits[limit_index].restricted_slots.get(&slot.scope_value, now.cluster).is_some();
             if has_fewer_slots {
                 return true;
             }

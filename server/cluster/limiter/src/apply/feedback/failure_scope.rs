@@ -32,7 +32,7 @@ impl FailureScope {
         // Narrow the group to the calls that the vendor counts together with the refused call.
         let stated = stated_labels(state, call, answer);
         let is_endpoint_only =
-            answer.is_endpoint_only && call.log_version >= LogVersion::WAITS_HOLD_FEWER_CALLS;
+            answer.is_endpoint_only && call.log_version >= LogVersion::WAITS_DELAY_FEWER_CALLS;
         for label in stated.clone().unwrap_or_else(|| labels_of_limits(state, call)) {
             match label {
                 CallLabel::Operation if is_endpoint_only => {
@@ -62,7 +62,7 @@ impl FailureScope {
         }
         let mut calls =
             CallScope { operation: call.caller.endpoint_or_operation().clone(), ..self.group.clone() };
-        if call.outcome == CallOutcome::Throttled && call.log_version >= LogVersion::WAITS_HOLD_FEWER_CALLS {
+        if call.outcome == CallOutcome::Throttled && call.log_version >= LogVersion::WAITS_DELAY_FEWER_CALLS {
             calls.subject = call.caller.subject.clone();
         }
         calls

@@ -69,7 +69,7 @@ fn update_resource(
         circuit_changes =
             circuits::record_outcome(state, permits, call, answer, is_retry, newest_permit, now);
         // The slot of an unanswered call is freed after an estimated time. A refusal may mean that this estimate is too short.
-        let held_slots = call.stored_permit.is_some_and(|permit| !permit.holds.is_empty());
+        let held_slots = call.stored_permit.is_some_and(|permit| !permit.slots.is_empty());
         if call.outcome == CallOutcome::Throttled && held_slots {
             state.durations.record_refusal(now.cluster);
         }

@@ -33,7 +33,7 @@ pub(crate) fn apply(state: &mut ResourceState, call: &ReportedCall, answer: &Ven
     let has_operation_or_endpoint = calls.is_narrow();
     if has_operation_or_endpoint && call.log_version >= LogVersion::CONTROLLER_RESTRICTS {
         let wait = StatedWait { until, reason: answer.reason.clone(), ramp: None };
-        state.restrictions.hold(&calls, wait, now.cluster);
+        state.restrictions.impose_wait(&calls, wait, now.cluster);
     } else if has_operation_or_endpoint {
         // Log versions before 6 store the same pause in a different table.
         state.legacy_refused.pause(&calls, until, &answer.reason, now.cluster);

@@ -82,7 +82,9 @@ fn try_pause_group(state: &mut ResourceState, calls: &CallScope, wait: StatedWai
     if crate::seeded_bug!("refusal-holds-nobody") {
         return true;
     }
-    calls.is_narrow() && !crate::seeded_bug!("refusal-holds-all") && state.restrictions.hold(calls, wait, now)
+    calls.is_narrow()
+        && !crate::seeded_bug!("refusal-holds-all")
+        && state.restrictions.impose_wait(calls, wait, now)
 }
 
 /// Pauses all calls with the call's API key, and schedules the gradual return to the full rate.

@@ -134,7 +134,7 @@ fn try_block(
     let ramp =
         ramp_of(&definition.limits[limit.index].kind, &definition.feedback, log_version, until, now.cluster);
     let ramp = if limit.blocks_all_calls(state) { None } else { ramp.map(|ramp| ramp.because(cause)) };
-    state.limits[limit.index].reported.hold(&limit.scope_value, until, ramp, now.cluster)
+    state.limits[limit.index].reported.block(&limit.scope_value, until, ramp, now.cluster)
 }
 
 impl NamedLimit {

@@ -11,7 +11,7 @@ use crate::{
     },
     counter::Slots,
     model::{CallOutcome, LogVersion, PermitId, Stamp, VendorAnswer},
-    state::{Counters, Debited, Hold, Permit, Permits, ResourceState, SlotRefusal},
+    state::{Counters, Debited, Permit, PermitSlot, Permits, ResourceState, SlotRefusal},
 };
 
 /// How many of the calls in flight are compared with a refused call.
@@ -21,7 +21,7 @@ const COMPARED_CALLS_MAX: usize = 16;
 struct Pool<'a> {
     limit_index: usize,
     /// The permit's own slot.
-    hold: &'a Hold,
+    slot: &'a PermitSlot,
     slots: &'a Slots,
     /// The other calls that count against the limit.
     other_calls: u32,
@@ -36,18 +36,18 @@ pub(in crate::apply) fn record_served(
     log_version: LogVersion,
     now: Stamp,
 ) {
-    if log_version < LogVersion::REFUSALS_REDUCE_SLOTS || permit.holds.is_empty() {
+    if log_version < LogVersion::REFUSALS_REDUCE_SLOTS || permit.slots.is_empty() {
         return;
     }
     state.durations.record_success(
         CallLabels::from_permit(permit).operation_or_endpoint(),
         now.cluster.since(permit.granted_at),
     );
-    for hold in &permit.holds {
-        let Some(limit_index) = state.position(hold.limit) else { continue };
+    for slot in &permit.slots {
+        let Some(limit_index) = state.position(slot.limit) else { continue };
         let defined = state.counter_params(limit_index).kind.concurrency().map_or(0, |params| params.slots);
         if let Some(usable) = state.limits[limit_index].legacy_reduced_slots.get_mut() {
-            usable.record_success(&hold.scope_value, defined, now.cluster);
+            usable.record_success(&slot.scope_value, defined, now.cluster);
         }
     }
 }
@@ -67,7 +67,7 @@ pub(in crate::apply) fn record_refusal(
         && !call.was_reported
         && call.is_after_resource_change(state);
     let Some((id, permit)) =
-        call.permit.zip(call.stored_permit).filter(|(_, permit)| !permit.holds.is_empty())
+        call.permit.zip(call.stored_permit).filter(|(_, permit)| !permit.slots.is_empty())
     else {
         return false;
     };
@@ -94,7 +94,7 @@ pub(in crate::apply) fn record_refusal(
         is_retry,
         recovery: state.effective.feedback.pace_recovery,
     };
-    let (limit_index, value) = (pool.limit_index, pool.hold.scope_value.clone());
+    let (limit_index, value) = (pool.limit_index, pool.slot.scope_value.clone());
     state.limits[limit_index].legacy_reduced_slots.record_refusal(&value, &refusal, now.cluster)
 }
 
@@ -119,7 +119,7 @@ fn suspected_pool<'a>(
             false => is_named(pool.limit_index),
         }
     };
-    let pools = permit.holds.iter().filter_map(|hold| Pool::of(state, id, hold, now)).filter(fits_response);
+    let pools = permit.slots.iter().filter_map(|slot| Pool::of(state, id, slot, now)).filter(fits_response);
     // Compare the used slots, including the refused call, in thousandths of the usable slots.
     let pool = pools.max_by_key(|pool| u64::from(pool.other_calls + 1) * 1_000 / u64::from(pool.usable))?;
     let is_paced = state.conditions.is_backing_off(&permit.key, now.cluster)
@@ -138,18 +138,18 @@ fn suspected_pool<'a>(
 }
 
 impl<'a> Pool<'a> {
-    fn of(state: &'a ResourceState, id: PermitId, hold: &'a Hold, now: Stamp) -> Option<Pool<'a>> {
+    fn of(state: &'a ResourceState, id: PermitId, slot: &'a PermitSlot, now: Stamp) -> Option<Pool<'a>> {
         let limit_index =
-            state.position(hold.limit).filter(|limit_index| !state.effective.limits[*limit_index].shadow)?;
+            state.position(slot.limit).filter(|limit_index| !state.effective.limits[*limit_index].shadow)?;
         let Counters::Slots(counters) = &state.limits[limit_index].counters else { return None };
         let (params, slots) =
-            (state.counter_params(limit_index).kind.concurrency()?, counters.get(&hold.scope_value)?);
+            (state.counter_params(limit_index).kind.concurrency()?, counters.get(&slot.scope_value)?);
         let own =
-            slots.get(hold.index).filter(|held| held.permit == id && held.counts_at(params, now.cluster));
+            slots.get(slot.index).filter(|held| held.permit == id && held.counts_at(params, now.cluster));
         let other_calls = slots.counting(params, now.cluster) - u64::from(own.is_some());
         let usable =
-            state.limits[limit_index].legacy_reduced_slots.of(&hold.scope_value, params.slots, now.cluster);
-        Some(Pool { limit_index, hold, slots, other_calls: u32::try_from(other_calls).ok()?, usable })
+            state.limits[limit_index].legacy_reduced_slots.of(&slot.scope_value, params.slots, now.cluster);
+        Some(Pool { limit_index, slot, slots, other_calls: u32::try_from(other_calls).ok()?, usable })
     }
 }
 

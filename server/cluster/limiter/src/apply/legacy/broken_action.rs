@@ -7,15 +7,15 @@ use crate::{
     state::ResourceState,
 };
 
-/// Each failure holds its operation or endpoint for as long as the resource grants this many calls.
+/// Each failure pauses its operation or endpoint for as long as the resource grants this many calls.
 const CALLS_PER_FAILURE: u64 = 10;
 
 /// The longest that a call waits after the operation or endpoint has been repaired.
-const HOLD_MAX: Nanos = Nanos::from_secs(10);
+const PAUSE_MAX: Nanos = Nanos::from_secs(10);
 
 const REASON: &str = "the vendor keeps failing these calls, and others need the limit";
 
-pub(in crate::apply) fn hold(state: &mut ResourceState, call: &ReportedCall, now: Stamp) {
+pub(in crate::apply) fn pause(state: &mut ResourceState, call: &ReportedCall, now: Stamp) {
     let action = call.caller.operation_or_endpoint();
     let is_wasteful = call.outcome.succeeded() == Some(false)
         && state.conditions.is_broken(action)
@@ -25,7 +25,7 @@ pub(in crate::apply) fn hold(state: &mut ResourceState, call: &ReportedCall, now
     }
     let calls = CallScope { operation: action.clone(), ..CallScope::of_key(call.key.clone()) };
     let more = state.conditions.time_to_grant(call.cost.saturating_mul(CALLS_PER_FAILURE), now.cluster);
-    let hold = (state.legacy_refused.paused_for(&calls, now.cluster) + more).min(HOLD_MAX);
+    let duration = (state.legacy_refused.paused_for(&calls, now.cluster) + more).min(PAUSE_MAX);
     let reason = Label::new(REASON).expect("it is a label");
-    state.legacy_refused.pause(&calls, now.cluster + hold, &reason, now.cluster);
+    state.legacy_refused.pause(&calls, now.cluster + duration, &reason, now.cluster);
 }

@@ -54,7 +54,7 @@ pub(super) fn apply_feedback(
             now.cluster,
         );
         // Delay an operation or endpoint that keeps failing, if other calls need its limit.
-        broken_action::hold(state, call, now);
+        broken_action::pause(state, call, now);
     }
     // `answer` is `None` for releases that an older Tollgate version logged, because that version did not record vendors'
     // responses.

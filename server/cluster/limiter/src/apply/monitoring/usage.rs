@@ -82,11 +82,11 @@ impl Limiter {
 
         // Skip a slot whose permit record was evicted.
         let permit = self.permits.get(holder.permit)?;
-        let hold = permit.holds.iter().find(|hold| (hold.limit, hold.index) == (limit_id, index))?;
+        let slot = permit.slots.iter().find(|slot| (slot.limit, slot.index) == (limit_id, index))?;
         // Derive the end of the lease from the time at which the slot is reclaimed. That does not work for a silent worker (one
         // that has stopped sending heartbeats), whose slot may be reclaimed early, so read the end from its permit.
         let is_silent = permit.silent_since.is_some();
-        let lease_end = if is_silent { permit.ends_at } else { holder.reclaim_at - hold.kept_for };
+        let lease_end = if is_silent { permit.ends_at } else { holder.reclaim_at - slot.kept_for };
         Some(HeldSlot {
             limit: limit.name.clone(),
             scope_value: value.clone(),
@@ -165,7 +165,7 @@ fn rate_figures(
         available: counter.available(params, now),
         full_in: counter.fresh_in(params, now),
         used_by_others,
-        held_for: limit_state.reported.held_for(value, now.cluster),
+        held_for: limit_state.reported.blocked_for(value, now.cluster),
         pace: limit_state.reported.pace(value, now.cluster),
         refusals: None,
     }
@@ -190,7 +190,7 @@ fn slot_figures(
         available: slots.available(&usable, now),
         full_in: slots.fresh_in(now),
         used_by_others: 0,
-        held_for: limit_state.reported.held_for(value, now),
+        held_for: limit_state.reported.blocked_for(value, now),
         pace: None,
         refusals: limit_state.restricted_slots.refusals(value, now),
     })

@@ -45,7 +45,7 @@ impl Limiter {
             .map_err(CommandError::Invalid)?;
 
         // Remove the permit, and free its slots.
-        let keeps_slots = self.is_unanswered(release) && permit.leased && !permit.holds.is_empty();
+        let keeps_slots = self.is_unanswered(release) && permit.leased && !permit.slots.is_empty();
         if keeps_slots {
             self.count_again(release.permit);
         }
@@ -170,8 +170,8 @@ fn unlist_permit(state: &mut ResourceState, id: PermitId, permit: &Permit) {
 }
 
 fn free_slots(state: &mut ResourceState, id: PermitId, permit: &Permit) {
-    for hold in &permit.holds {
-        state.change_slots(hold, |slots, index| {
+    for slot in &permit.slots {
+        state.change_slots(slot, |slots, index| {
             slots.free(index, id);
         });
     }
@@ -211,7 +211,7 @@ fn learn_duration(
 ) {
     if log_version < LogVersion::CONTROLLER_RESTRICTS {
         legacy::record_served(state, permit, log_version, now);
-    } else if !permit.holds.is_empty() && !permit.was_silent {
+    } else if !permit.slots.is_empty() && !permit.was_silent {
         let held_for = now.cluster.since(permit.granted_at);
         let action = CallLabels::from_permit(permit).operation_or_endpoint();
         state.durations.record_success(action, held_for);
@@ -220,7 +220,7 @@ fn learn_duration(
         }
     }
     // Once there is a first estimate of how long calls take, use it to free the slots of earlier unanswered calls sooner.
-    if !permit.holds.is_empty() && state.durations.has_just_enough_samples() {
+    if !permit.slots.is_empty() && state.durations.has_just_enough_samples() {
         super::unanswered::apply_first_estimate(state, permits, now.cluster);
     }
 }

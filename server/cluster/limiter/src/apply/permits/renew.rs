@@ -43,9 +43,9 @@ impl Limiter {
         let kept_after_lease = permit.reclaimed_at().since(permit.ends_at);
         self.count_again(renew.permit);
         if let Some(state) = self.resources.get_mut(&resource) {
-            for hold in self.permits.get(renew.permit).into_iter().flat_map(|permit| &permit.holds) {
-                state.change_slots(hold, |slots, index| {
-                    slots.set_reclaim_at(index, renew.permit, ends_at + hold.kept_for);
+            for slot in self.permits.get(renew.permit).into_iter().flat_map(|permit| &permit.slots) {
+                state.change_slots(slot, |slots, index| {
+                    slots.set_reclaim_at(index, renew.permit, ends_at + slot.kept_for);
                 });
             }
             let ResourceState { effective: definition, conditions, .. } = state;
@@ -82,7 +82,7 @@ fn lease_duration(
     if let Some(lease) = requested.filter(|lease| !(LEASE_MIN..=LEASE_MAX).contains(lease)) {
         return Err(Violation::new("lease", format!("must be {LEASE_MIN} to {LEASE_MAX}, not {lease}")));
     }
-    let limit_indexes = permit.holds.iter().filter_map(|hold| state.position(hold.limit));
+    let limit_indexes = permit.slots.iter().filter_map(|slot| state.position(slot.limit));
     let enforced = limit_indexes.map(|index| &state.effective.limits[index]).filter(|limit| !limit.shadow);
     let mut shortest_default: Option<Nanos> = None;
     for limit in enforced {
@@ -93,7 +93,7 @@ fn lease_duration(
             shortest_default = Some(concurrency.lease_default);
         }
     }
-    if permit.coalesce_key.is_some() && permit.holds.is_empty() {
+    if permit.coalesce_key.is_some() && permit.slots.is_empty() {
         shortest_default = Some(COALESCED_LEASE_DEFAULT);
     }
     Ok(requested.or(shortest_default).unwrap_or(Nanos::ZERO))

@@ -4,7 +4,7 @@
 //! These commands only reschedule the freeing of slots. The permit can be renewed and released until its lease ends, because
 //! its worker may only be busy.
 
-use super::unanswered::shorten_holds;
+use super::unanswered::shorten_keep_times;
 use crate::{
     apply::Limiter,
     model::{
@@ -19,7 +19,7 @@ impl Limiter {
         let Some(permit) = self.permits.live(id, self.now.cluster) else { return false };
         let Some(request_id) = &permit.request_id else { return false };
         // Exclude coalesced calls. Their lease also acts as a lock, which keeps identical requests from repeating the call.
-        let has_only_slots = permit.leased && !permit.holds.is_empty() && permit.coalesce_key.is_none();
+        let has_only_slots = permit.leased && !permit.slots.is_empty() && permit.coalesce_key.is_none();
         has_only_slots && request_id.token() == team && request_id.as_str().starts_with(session.as_str())
     }
 
@@ -55,10 +55,10 @@ impl Limiter {
         // the call.
         let time_left_to_send = (permit.granted_at + state.effective.dispatch_tolerance).since(now);
         self.permits.set_silent_since(id, Some(now));
-        for hold in self.permits.holds_mut(id).into_iter().flatten() {
-            let Some(settings) = state.concurrency_limit_of(hold) else { continue };
+        for slot in self.permits.slots_mut(id).into_iter().flatten() {
+            let Some(settings) = state.concurrency_limit_of(slot) else { continue };
             // Normally, the slot stays taken for `kept_for` after the lease ends.
-            let regular_free_at = permit.ends_at + hold.kept_for;
+            let regular_free_at = permit.ends_at + slot.kept_for;
             let call_end = match settings.unanswered_hold {
                 Some(configured) => now + time_left_to_send + configured,
                 None => {
@@ -67,8 +67,8 @@ impl Limiter {
             };
             let free_at = call_end.max(now + settings.quarantine);
             // Keep the permit's record until the slot is free, because `unanswered_hold` can outlast the lease.
-            hold.kept_for = hold.kept_for.max(free_at.since(permit.ends_at));
-            state.keep_until(id, hold, free_at);
+            slot.kept_for = slot.kept_for.max(free_at.since(permit.ends_at));
+            state.keep_until(id, slot, free_at);
         }
         Ok(CommandOutcome::Marked)
     }
@@ -80,15 +80,15 @@ impl Limiter {
             && let Some(permit) = self.permits.get(id)
             && let Some(state) = self.resources.get_mut(&permit.resource)
         {
-            shorten_holds(state, &mut self.permits, id, call_end.max(self.now.cluster));
+            shorten_keep_times(state, &mut self.permits, id, call_end.max(self.now.cluster));
             return Ok(CommandOutcome::Marked);
         }
         self.count_again(id);
         let permit = self.live_permit(id)?.clone();
         let state = self.resources.get_mut(&permit.resource).ok_or(CommandError::PermitEnded)?;
         self.permits.set_silent_since(id, None);
-        for hold in &permit.holds {
-            state.keep_until(id, hold, permit.ends_at + hold.kept_for);
+        for slot in &permit.slots {
+            state.keep_until(id, slot, permit.ends_at + slot.kept_for);
         }
         Ok(CommandOutcome::Marked)
     }
@@ -107,8 +107,8 @@ impl Limiter {
         let granted_at = permit.granted_at;
         let lease_end = permit.ends_at;
         let memory_before = state.counter_memory();
-        for hold in self.permits.holds_mut(id).into_iter().flatten() {
-            state.replace_lost_slots(id, hold, granted_at, lease_end + hold.kept_for);
+        for slot in self.permits.slots_mut(id).into_iter().flatten() {
+            state.replace_lost_slots(id, slot, granted_at, lease_end + slot.kept_for);
         }
         self.counter_bytes.change(memory_before, state.counter_memory());
     }

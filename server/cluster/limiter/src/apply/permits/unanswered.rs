@@ -12,7 +12,7 @@ use crate::{
         Acquire, CallId, CallOutcome, ClusterTime, Concurrency, LogVersion, Nanos, PermitId, Release, Report,
         Stamp, session,
     },
-    state::{Hold, Permit, Permits, ResourceState},
+    state::{Permit, PermitSlot, Permits, ResourceState},
 };
 
 /// A retry must wait while this many unanswered tries of the same call still have slots.
@@ -43,16 +43,16 @@ impl Limiter {
             Some(within) if !self.request_ids.was_replayed(id) => now.min(permit.granted_at + within),
             _ => now,
         };
-        for hold in &mut permit.holds {
-            let regular_free_at = permit.ends_at + hold.kept_for;
-            let free_at = match state.configured_keep_time(hold) {
+        for slot in &mut permit.slots {
+            let regular_free_at = permit.ends_at + slot.kept_for;
+            let free_at = match state.configured_keep_time(slot) {
                 Some(configured) => arrived_by + configured,
                 None if crate::seeded_bug!("unanswered-keeps-the-lease") => regular_free_at,
                 None => probable_end.map_or(regular_free_at, |end| end.min(regular_free_at)),
             };
             // Measure from now, which becomes the end of the permit below.
-            hold.kept_for = free_at.since(now);
-            state.keep_until(id, hold, now + hold.kept_for);
+            slot.kept_for = free_at.since(now);
+            state.keep_until(id, slot, now + slot.kept_for);
         }
         // Store the permit as ended. Clear its coalesce key, because an identical request may now make the call.
         permit.ends_at = now;
@@ -77,7 +77,7 @@ impl Limiter {
         }
         let Some(id) = report.permit else { return };
         let Some(permit) = self.permits.live(id, now) else { return };
-        if !permit.leased || permit.holds.is_empty() {
+        if !permit.leased || permit.slots.is_empty() {
             return;
         }
         let Some(state) = self.resources.get_mut(&report.resource) else { return };
@@ -90,10 +90,10 @@ impl Limiter {
             state.remember_try(id, Some(call));
             self.permits.note_call(id, call);
         }
-        for hold in self.permits.holds_mut(id).into_iter().flatten() {
-            let Some(configured) = state.configured_keep_time(hold) else { continue };
-            hold.kept_for = hold.kept_for.max((now + configured).since(lease_end));
-            state.keep_until(id, hold, lease_end + hold.kept_for);
+        for slot in self.permits.slots_mut(id).into_iter().flatten() {
+            let Some(configured) = state.configured_keep_time(slot) else { continue };
+            slot.kept_for = slot.kept_for.max((now + configured).since(lease_end));
+            state.keep_until(id, slot, lease_end + slot.kept_for);
         }
     }
 
@@ -148,13 +148,14 @@ pub(crate) fn apply_first_estimate(state: &mut ResourceState, permits: &mut Perm
     }
 }
 
-/// Applies the new estimate to a permit that was released without a response. `usual_hold` estimates the
+/// Applies the new estimate to a permit that was released without a response. `usual_keep_time` estimates the
 /// whole duration of a call from the age at which it became unanswered.
 fn revise_unanswered(state: &mut ResourceState, permits: &mut Permits, id: PermitId, now: ClusterTime) {
     let Some(permit) = permits.get(id) else { return };
     let age_at_release = permit.ends_at.since(permit.granted_at);
-    let Some(call_duration) =
-        state.durations.usual_hold(CallLabels::from_permit(permit).operation_or_endpoint(), age_at_release)
+    let Some(call_duration) = state
+        .durations
+        .usual_keep_time(CallLabels::from_permit(permit).operation_or_endpoint(), age_at_release)
     else {
         return;
     };
@@ -162,11 +163,11 @@ fn revise_unanswered(state: &mut ResourceState, permits: &mut Permits, id: Permi
     if permit.ends_if_alive.is_some() {
         call_end = call_end.max(state.end_of_longest_call(permit, permit.ends_at).unwrap_or(now));
     }
-    shorten_holds(state, permits, id, call_end);
+    shorten_keep_times(state, permits, id, call_end);
 }
 
-/// Frees the slots of a permit that was released without a response by `call_end`, unless their hold is configured.
-pub(super) fn shorten_holds(
+/// Frees the slots of a permit that was released without a response by `call_end`, unless `unanswered_hold` is set.
+pub(super) fn shorten_keep_times(
     state: &mut ResourceState,
     permits: &mut Permits,
     id: PermitId,
@@ -174,14 +175,14 @@ pub(super) fn shorten_holds(
 ) {
     let Some(permit) = permits.get(id) else { return };
     let kept_for = call_end.since(permit.ends_at);
-    let mut holds = permit.holds.clone();
-    for hold in &mut holds {
-        if kept_for < hold.kept_for && state.configured_keep_time(hold).is_none() {
-            hold.kept_for = kept_for;
-            state.keep_until(id, hold, permit.ends_at + kept_for);
+    let mut slots = permit.slots.clone();
+    for slot in &mut slots {
+        if kept_for < slot.kept_for && state.configured_keep_time(slot).is_none() {
+            slot.kept_for = kept_for;
+            state.keep_until(id, slot, permit.ends_at + kept_for);
         }
     }
-    permits.replace_holds(id, holds);
+    permits.replace_slots(id, slots);
 }
 
 /// Applies the new estimate to a permit whose worker is marked as silent, because it sends no heartbeats.
@@ -194,21 +195,21 @@ fn revise_silent(
 ) {
     let operation_or_endpoint = CallLabels::from_permit(permit).operation_or_endpoint();
     let Some(call_duration) =
-        state.durations.usual_hold(operation_or_endpoint, silent_since.since(permit.granted_at))
+        state.durations.usual_keep_time(operation_or_endpoint, silent_since.since(permit.granted_at))
     else {
         return;
     };
     let call_end = now.max(permit.granted_at + state.effective.dispatch_tolerance + call_duration);
     let call_end = call_end.max(state.end_of_longest_call(permit, now).unwrap_or(now));
-    for hold in &permit.holds {
+    for slot in &permit.slots {
         let Some(settings) =
-            state.concurrency_limit_of(hold).filter(|settings| settings.unanswered_hold.is_none())
+            state.concurrency_limit_of(slot).filter(|settings| settings.unanswered_hold.is_none())
         else {
             continue;
         };
         // The quarantine is the extra time for which a slot stays taken if its permit is never released.
         let free_at = call_end.max(silent_since + settings.quarantine);
-        state.change_slots(hold, |slots, index| {
+        state.change_slots(slot, |slots, index| {
             // Only ever free the slot sooner.
             if slots.get(index).is_some_and(|held| free_at < held.reclaim_at) {
                 slots.set_reclaim_at(index, id, free_at);
@@ -234,11 +235,11 @@ impl ResourceState {
             if self.durations.has_outlived_recent_calls(action, age) {
                 at_least =
                     self.end_of_longest_call(permit, running_at).unwrap_or(granted_at).since(granted_at);
-            } else if let Some(hold) = self.durations.usual_hold(action, age) {
-                return Some(granted_at + hold);
+            } else if let Some(keep_time) = self.durations.usual_keep_time(action, age) {
+                return Some(granted_at + keep_time);
             }
         }
-        let settings = permit.holds.iter().filter_map(|hold| self.concurrency_limit_of(hold));
+        let settings = permit.slots.iter().filter_map(|slot| self.concurrency_limit_of(slot));
         let fewest_slots = settings.map(|settings| settings.slots).min().unwrap_or(0);
         self.durations.record_unanswered(
             action,
@@ -272,18 +273,18 @@ impl ResourceState {
     }
 
     /// The settings of the concurrency limit that the slot belongs to. `None` if the limit was removed.
-    pub(super) fn concurrency_limit_of(&self, hold: &Hold) -> Option<&Concurrency> {
-        self.counter_params(self.position(hold.limit)?).kind.concurrency()
+    pub(super) fn concurrency_limit_of(&self, slot: &PermitSlot) -> Option<&Concurrency> {
+        self.counter_params(self.position(slot.limit)?).kind.concurrency()
     }
 
     /// The limit's `unanswered_hold` setting. If it is set, it replaces every estimate of the call's duration.
-    fn configured_keep_time(&self, hold: &Hold) -> Option<Nanos> {
-        self.concurrency_limit_of(hold)?.unanswered_hold
+    fn configured_keep_time(&self, slot: &PermitSlot) -> Option<Nanos> {
+        self.concurrency_limit_of(slot)?.unanswered_hold
     }
 
     /// Sets the time at which the permit's slot is reclaimed, which may be earlier or later than before.
-    pub(super) fn keep_until(&mut self, id: PermitId, hold: &Hold, until: ClusterTime) {
-        self.change_slots(hold, |slots, index| {
+    pub(super) fn keep_until(&mut self, id: PermitId, slot: &PermitSlot, until: ClusterTime) {
+        self.change_slots(slot, |slots, index| {
             slots.set_reclaim_at(index, id, until);
         });
     }

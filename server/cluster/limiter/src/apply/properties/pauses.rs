@@ -160,8 +160,8 @@ fn check_permits_are_unchanged(
 
         if let Some(reported) = after.permits.get(id) {
             // Allow a report of a timeout to extend how long the permit keeps its slots, and to set its call id.
-            if let Some(holds) = expected.holds_mut(id) {
-                holds.clone_from(&reported.holds);
+            if let Some(slots) = expected.slots_mut(id) {
+                slots.clone_from(&reported.slots);
             }
             if let Some(call) = reported.call_id {
                 expected.note_call(id, call);

@@ -77,8 +77,8 @@ impl Limiter {
         let caller = CallLabels::from_permit(permit);
 
         let mut lines = Vec::new();
-        for hold in &permit.holds {
-            lines.extend(limit_line(state, hold.limit, &hold.scope_value));
+        for slot in &permit.slots {
+            lines.extend(limit_line(state, slot.limit, &slot.scope_value));
         }
         if may_change.debits {
             for debited in &permit.debits {

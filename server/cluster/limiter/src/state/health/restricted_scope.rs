@@ -85,7 +85,7 @@ impl PacedRestriction<ProbedPause> {
 
 impl RestrictedScope {
     /// Adds a stated wait, unless a longer wait is in force.
-    pub fn hold(&mut self, wait: StatedWait) {
+    pub fn impose_wait(&mut self, wait: StatedWait) {
         if self.wait.as_ref().is_none_or(|earlier| earlier.until < wait.until) {
             self.wait = Some(wait);
         }

@@ -88,8 +88,8 @@ impl Restrictions {
     }
 
     /// Pauses the group `calls` for a wait that the vendor has stated. Returns `false` if the table is full.
-    pub(crate) fn hold(&mut self, calls: &CallScope, wait: StatedWait, now: ClusterTime) -> bool {
-        self.update_group(calls, now, |group| group.hold(wait))
+    pub(crate) fn impose_wait(&mut self, calls: &CallScope, wait: StatedWait, now: ClusterTime) -> bool {
+        self.update_group(calls, now, |group| group.impose_wait(wait))
     }
 
     /// Sets one of the controller's restrictions, or ends it if `until` has passed. If the table is full, the restriction is

@@ -14,7 +14,11 @@ impl ResourceState {
             limit.legacy_reduced_slots = LazyDefault::default();
         }
         for (calls, until, reason) in std::mem::take(&mut self.legacy_refused).pauses(now) {
-            self.restrictions.hold(calls, StatedWait { until, reason: reason.clone(), ramp: None }, now);
+            self.restrictions.impose_wait(
+                calls,
+                StatedWait { until, reason: reason.clone(), ramp: None },
+                now,
+            );
         }
     }
 }

@@ -88,7 +88,7 @@ pub(crate) struct ShareDebit {
 
 /// Identifies the slot that a permit holds in its budget's share of a concurrency limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ShareHold {
+pub(crate) struct ShareSlot {
     #[n(0)]
     pub share: ShareId,
     /// The slot's index among the share's slots.
@@ -188,12 +188,12 @@ impl Share {
         permit: PermitId,
         now: ClusterTime,
         reclaim_at: ClusterTime,
-    ) -> Option<ShareHold> {
+    ) -> Option<ShareSlot> {
         let Counters::Slots(slots) = &mut self.used else { return None };
         let slots = slots.get_or_insert(scope_value, Slots::default);
         slots.reclaim(now);
         let index = slots.hold(self.ceiling.concurrency()?, permit, now, reclaim_at);
-        Some(ShareHold { share: self.id, index })
+        Some(ShareSlot { share: self.id, index })
     }
 
     /// Mutable version of [`slots`](Self::slots).

@@ -8,8 +8,8 @@ use crate::{
     counter::{CounterParams, RateCounter, Slots},
     model::{ClusterTime, Concurrency, Label, Limit, LimitKind, PermitId, Resource, Scope, Stamp},
     state::{
-        ByConsumer, DividedLimit, Hold, LazyDefault, ResourceState, RestrictedSlots, Scoped, Share, ShareId,
-        UsableSlots, UseByOthers, VendorReported,
+        ByConsumer, DividedLimit, LazyDefault, PermitSlot, ResourceState, RestrictedSlots, Scoped, Share,
+        ShareId, UsableSlots, UseByOthers, VendorReported,
     },
 };
 
@@ -139,44 +139,44 @@ impl ResourceState {
 
     /// Applies `change` to a slot that a permit holds. If the permit also holds a matching slot in its budget's share of the
     /// limit, applies `change` to that slot too.
-    pub(crate) fn change_slots(&mut self, hold: &Hold, change: impl Fn(&mut Slots, u32)) {
-        let Some(limit) = self.limits.iter_mut().find(|limit| limit.id == hold.limit) else { return };
+    pub(crate) fn change_slots(&mut self, slot: &PermitSlot, change: impl Fn(&mut Slots, u32)) {
+        let Some(limit) = self.limits.iter_mut().find(|limit| limit.id == slot.limit) else { return };
         if let Counters::Slots(slots) = &mut limit.counters
-            && let Some(slots) = slots.get_mut(&hold.scope_value)
+            && let Some(slots) = slots.get_mut(&slot.scope_value)
         {
-            change(slots, hold.index);
+            change(slots, slot.index);
         }
-        let Some(share_hold) = hold.share else { return };
-        let share = limit.shares.iter_mut().find(|share| share.id == share_hold.share);
-        if let Some(slots) = share.and_then(|share| share.slots_mut(&hold.scope_value)) {
-            change(slots, share_hold.index);
+        let Some(share_slot) = slot.share else { return };
+        let share = limit.shares.iter_mut().find(|share| share.id == share_slot.share);
+        if let Some(slots) = share.and_then(|share| share.slots_mut(&slot.scope_value)) {
+            change(slots, share_slot.index);
         }
     }
 
-    /// Takes a new slot of the limit, and of the budget's share, where the permit has lost the slot that `hold` names. Does not
+    /// Takes a new slot of the limit, and of the budget's share, where the permit has lost the slot that `slot` names. Does not
     /// check for room.
     pub(crate) fn replace_lost_slots(
         &mut self,
         id: PermitId,
-        hold: &mut Hold,
+        slot: &mut PermitSlot,
         granted_at: ClusterTime,
         reclaim_at: ClusterTime,
     ) {
-        let Some(limit_index) = self.position(hold.limit) else { return };
+        let Some(limit_index) = self.position(slot.limit) else { return };
         let Some(concurrency) = self.effective.limits[limit_index].kind.concurrency() else { return };
         let LimitState { counters: Counters::Slots(counters), shares, .. } = &mut self.limits[limit_index]
         else {
             return;
         };
-        let slots = counters.get_or_insert(&hold.scope_value, Slots::default);
-        if !slots.is_held_by(hold.index, id) {
-            hold.index = slots.hold(concurrency, id, granted_at, reclaim_at);
+        let slots = counters.get_or_insert(&slot.scope_value, Slots::default);
+        if !slots.is_held_by(slot.index, id) {
+            slot.index = slots.hold(concurrency, id, granted_at, reclaim_at);
         }
-        if let Some(share_hold) = hold.share
-            && let Some(share) = shares.iter_mut().find(|share| share.id == share_hold.share)
-            && !share.slots_mut(&hold.scope_value).is_some_and(|slots| slots.is_held_by(share_hold.index, id))
+        if let Some(share_slot) = slot.share
+            && let Some(share) = shares.iter_mut().find(|share| share.id == share_slot.share)
+            && !share.slots_mut(&slot.scope_value).is_some_and(|slots| slots.is_held_by(share_slot.index, id))
         {
-            hold.share = share.hold(&hold.scope_value, id, granted_at, reclaim_at);
+            slot.share = share.hold(&slot.scope_value, id, granted_at, reclaim_at);
         }
     }
 
@@ -279,8 +279,8 @@ mod tests {
         assert_eq!(limit, expected);
 
         let kept_for = Nanos::from_secs(1);
-        let hold = minicbor::to_vec((id, &value, 7u32, kept_for)).unwrap();
-        let expected = Hold { limit: id, scope_value: value, index: 7, kept_for, share: None };
-        assert_eq!(minicbor::decode::<Hold>(&hold).unwrap(), expected);
+        let slot = minicbor::to_vec((id, &value, 7u32, kept_for)).unwrap();
+        let expected = PermitSlot { limit: id, scope_value: value, index: 7, kept_for, share: None };
+        assert_eq!(minicbor::decode::<PermitSlot>(&slot).unwrap(), expected);
     }
 }

@@ -1,13 +1,13 @@
 //! Measures how long a resource's calls take, to estimate when a call that got no response has ended.
 //!
 //! After a client times out, the vendor may still be working on the *unanswered* call, so its concurrency slots must stay taken.
-//! The *hold* is how long they stay taken, counted from the grant.
+//! The *keep time* is how long they stay taken, counted from the grant.
 //!
-//! A broken connection hits a random call, and most calls are short, so its hold follows the recent calls. A worker's death hits
-//! the calls in flight, which are mostly the long ones, so their hold is the longest call of the last day.
+//! A broken connection hits a random call, and most calls are short, so its keep time follows the recent calls. A worker's death hits
+//! the calls in flight, which are mostly the long ones, so their keep time is the longest call of the last day.
 //!
-//! A call that has outlived the recent calls gets that hold too. But calls that always time out are never measured, and may be
-//! longer still. So if the vendor refuses a call just after such a hold has ended, in its *trial*, later ones are *stretched*.
+//! A call that has outlived the recent calls gets that keep time too. But calls that always time out are never measured, and may be
+//! longer still. So if the vendor refuses a call just after such a keep time has ended, in its *trial*, later ones are *stretched*.
 //!
 //! Only the tail of the distribution matters. So successful (*served*) calls are counted in blocks, and each block keeps only its
 //! longest duration. They are tracked for the whole resource, and for each *action* (operation or endpoint).
@@ -40,10 +40,10 @@ const OVERDUE_DIVISOR: u64 = 3;
 /// How often that extra time can double.
 const DOUBLINGS_MAX: u32 = 16;
 
-/// The hold before any call has been served, if a whole lease would block too many slots.
-const INITIAL_HOLD: Nanos = Nanos::from_secs(10);
+/// The keep time before any call has been served, if a whole lease would block too many slots.
+const INITIAL_KEEP_TIME: Nanos = Nanos::from_secs(10);
 
-/// The most by which refusals can stretch a hold, in percent.
+/// The most by which refusals can stretch a keep time, in percent.
 const STRETCH_PERCENT_MAX: u64 = 700;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -53,7 +53,7 @@ pub(crate) struct Durations {
     /// The calls of each operation, or of each endpoint if they have no operation.
     #[n(1)]
     by_action: SmallMap<Label, LongestCalls>,
-    /// The percentage that is added to each hold, because the vendor refused calls after earlier holds had ended.
+    /// The percentage that is added to each keep time, because the vendor refused calls after earlier keep times had ended.
     #[n(2)]
     stretch_percent: u64,
     #[n(3)]
@@ -82,7 +82,7 @@ struct LongestCalls {
     of_day: Option<DailyMaximum>,
 }
 
-/// The time just after a hold has ended. A first refusal in this time shows that the hold was too short.
+/// The time just after a keep time has ended. A first refusal in this time shows that the keep time was too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Trial {
     #[n(0)]
@@ -138,13 +138,13 @@ impl Durations {
     }
 
     /// Whether the number of served calls has just become large enough for a useful estimate. The caller then shortens the
-    /// cautious holds that were set earlier.
+    /// cautious keep times that were set earlier.
     pub(crate) fn has_just_enough_samples(&self) -> bool {
         self.all.calls == MARGIN_CALLS
     }
 
-    /// The hold of a call that became unanswered at this age. `None` if no call like it has been served.
-    pub(crate) fn usual_hold(&self, action: &Label, age: Nanos) -> Option<Nanos> {
+    /// The keep time of a call that became unanswered at this age. `None` if no call like it has been served.
+    pub(crate) fn usual_keep_time(&self, action: &Label, age: Nanos) -> Option<Nanos> {
         if self.was_never_served(action) {
             return None;
         }
@@ -171,7 +171,7 @@ impl Durations {
     }
 
     /// Records a call that got no response, and returns when it has probably ended. `None` means that its slots stay taken until
-    /// `lease_end`. `slots` is the size of the smallest concurrency limit that applies to the call. The hold is `at_least` long.
+    /// `lease_end`. `slots` is the size of the smallest concurrency limit that applies to the call. The keep time is `at_least` long.
     pub(crate) fn record_unanswered(
         &mut self,
         action: &Label,
@@ -186,22 +186,22 @@ impl Durations {
         let age = now.since(granted_at);
         let usual = match self.probably_ends_within(action, age) {
             Some(usual) => usual,
-            // No call has been served yet. Without an initial hold, the call keeps its slots for its whole lease.
-            None => self.allot_initial_hold(slots)?,
+            // No call has been served yet. Without an initial keep time, the call keeps its slots for its whole lease.
+            None => self.allot_initial_keep_time(slots)?,
         };
         let extra_time = self.allot_extra_time(action, age, usual);
-        let hold = self.stretched(usual.max(Nanos(age.0.saturating_add(extra_time)))).max(at_least);
+        let keep_time = self.stretched(usual.max(Nanos(age.0.saturating_add(extra_time)))).max(at_least);
 
-        let hold_ends = granted_at + hold;
-        if hold_ends >= lease_end {
+        let kept_until = granted_at + keep_time;
+        if kept_until >= lease_end {
             return None;
         }
-        // Only one hold is on trial at a time.
-        self.trial.get_or_insert(Trial { begins: hold_ends, ends: hold_ends + Nanos(hold.0 / 2) });
-        Some(hold_ends)
+        // Only one keep time is on trial at a time.
+        self.trial.get_or_insert(Trial { begins: kept_until, ends: kept_until + Nanos(keep_time.0 / 2) });
+        Some(kept_until)
     }
 
-    /// Shortens later holds if the trial has passed without a refusal.
+    /// Shortens later keep times if the trial has passed without a refusal.
     fn conclude_passed_trial(&mut self, now: ClusterTime) {
         if self.trial.is_some_and(|trial| trial.ends <= now) {
             self.trial = None;
@@ -209,17 +209,17 @@ impl Durations {
         }
     }
 
-    /// Counts an unanswered call while no call has been served yet, and returns its hold. The first such calls, up to half of
+    /// Counts an unanswered call while no call has been served yet, and returns its keep time. The first such calls, up to half of
     /// `slots`, get `None` and keep their slots for their whole lease.
-    fn allot_initial_hold(&mut self, slots: u32) -> Option<Nanos> {
+    fn allot_initial_keep_time(&mut self, slots: u32) -> Option<Nanos> {
         self.unanswered_before_first_served = self.unanswered_before_first_served.saturating_add(1);
-        if self.unanswered_before_first_served <= slots / 2 { None } else { Some(INITIAL_HOLD) }
+        if self.unanswered_before_first_served <= slots / 2 { None } else { Some(INITIAL_KEEP_TIME) }
     }
 
-    /// The hold, lengthened by `stretch_percent`.
-    fn stretched(&self, hold: Nanos) -> Nanos {
-        let stretch_nanos = (hold.0 / 100).saturating_mul(self.stretch_percent);
-        Nanos(hold.0.saturating_add(stretch_nanos))
+    /// The keep time, lengthened by `stretch_percent`.
+    fn stretched(&self, keep_time: Nanos) -> Nanos {
+        let stretch_nanos = (keep_time.0 / 100).saturating_mul(self.stretch_percent);
+        Nanos(keep_time.0.saturating_add(stretch_nanos))
     }
 
     /// How many more nanoseconds an unanswered call is assumed to run: normally a third of its age.
@@ -239,12 +239,12 @@ impl Durations {
         (age.0 / OVERDUE_DIVISOR).saturating_mul(1 << doublings)
     }
 
-    /// Records a refusal, and lengthens later holds if it falls within the trial. A refusal before the trial begins cannot be
-    /// caused by a short hold, so it only cancels the trial.
+    /// Records a refusal, and lengthens later keep times if it falls within the trial. A refusal before the trial begins cannot be
+    /// caused by a short keep time, so it only cancels the trial.
     pub(crate) fn record_refusal(&mut self, now: ClusterTime) {
         let Some(trial) = self.trial.take_if(|trial| now < trial.ends) else { return };
         if trial.begins <= now {
-            // The refusal may have another cause, so the first one stretches the holds only a little.
+            // The refusal may have another cause, so the first one stretches the keep times only a little.
             self.stretch_percent = (self.stretch_percent * 2 + 20).min(STRETCH_PERCENT_MAX);
         }
     }

@@ -15,7 +15,7 @@ pub(super) mod request_ids;
 
 use minicbor::{Decode, Encode};
 
-pub(crate) use self::record::{Debited, Debits, Hold, Holds, Permit};
+pub(crate) use self::record::{Debited, Debits, Permit, PermitSlot, PermitSlots};
 use super::{CowMap, Shared, TeamIndex};
 use crate::model::{CallId, ClusterTime, PermitId, TokenId};
 
@@ -110,15 +110,15 @@ impl Permits {
     }
 
     /// The slots of a permit whose lease has not expired, for keeping them longer.
-    pub(crate) fn holds_mut(&mut self, id: PermitId) -> Option<&mut Holds> {
-        Some(&mut self.get_mut(id)?.holds)
+    pub(crate) fn slots_mut(&mut self, id: PermitId) -> Option<&mut PermitSlots> {
+        Some(&mut self.get_mut(id)?.slots)
     }
 
     /// Replaces the slots of a permit that has ended, and reschedules the removal of its record for when they become free.
-    pub(crate) fn replace_holds(&mut self, id: PermitId, holds: Holds) {
+    pub(crate) fn replace_slots(&mut self, id: PermitId, slots: PermitSlots) {
         let Some(permit) = self.get_mut(id) else { return };
         let old_removal_time = permit.reclaimed_at();
-        permit.holds = holds;
+        permit.slots = slots;
         let new_removal_time = permit.reclaimed_at();
         self.by_removal_time.remove(&(old_removal_time, id));
         self.by_removal_time.insert((new_removal_time, id), ());
@@ -280,7 +280,7 @@ mod tests {
             subject: Label::default(),
             amounts: BTreeMap::new(),
             debits: Debits::new(),
-            holds: Holds::new(),
+            slots: PermitSlots::new(),
             request_id: None,
             coalesce_key: None,
             reported: false,

@@ -11,14 +11,14 @@ use crate::{
         COALESCED_GRACE, CallId, ClusterTime, CoalesceKey, Dimension, Label, Nanos, RequestId, ResourceName,
         TokenId,
     },
-    state::{BudgetDebit, LimitId, ShareHold},
+    state::{BudgetDebit, LimitId, ShareSlot},
 };
 
 /// A permit's debits, one per rate limit. Most resources have a single limit.
 pub(crate) type Debits = SmallVec<[Debited; 1]>;
 
 /// The slots that a permit holds.
-pub(crate) type Holds = SmallVec<[Hold; 1]>;
+pub(crate) type PermitSlots = SmallVec<[PermitSlot; 1]>;
 
 /// The record of a granted permit. It is kept while the permit holds slots or a release can correct its cost.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -49,7 +49,7 @@ pub(crate) struct Permit {
     #[cbor(n(9), with = "crate::model::inline")]
     pub debits: Debits,
     #[cbor(n(10), with = "crate::model::inline")]
-    pub holds: Holds,
+    pub slots: PermitSlots,
     #[n(11)]
     pub request_id: Option<RequestId>,
     /// Set if other requests can wait for the result of this permit's call.
@@ -102,7 +102,7 @@ pub(crate) struct Debited {
 
 /// A slot that a permit holds in one concurrency limit. It is freed `kept_for` after the permit's `ends_at`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Hold {
+pub(crate) struct PermitSlot {
     #[n(0)]
     pub limit: LimitId,
     #[n(1)]
@@ -116,7 +116,7 @@ pub(crate) struct Hold {
     pub kept_for: Nanos,
     /// The matching slot in the share of the holder's budget, if that budget has a share of this limit.
     #[n(4)]
-    pub share: Option<ShareHold>,
+    pub share: Option<ShareSlot>,
 }
 
 impl Permit {
@@ -124,7 +124,7 @@ impl Permit {
     /// slots are free, and a request that waits for the result of this permit's call may make the call itself.
     pub(crate) fn reclaimed_at(&self) -> ClusterTime {
         let grace_without_slots = if self.coalesce_key.is_some() { COALESCED_GRACE } else { Nanos::ZERO };
-        let slots_kept_for = self.holds.iter().map(|hold| hold.kept_for).max();
+        let slots_kept_for = self.slots.iter().map(|slot| slot.kept_for).max();
         self.ends_at + slots_kept_for.unwrap_or(grace_without_slots)
     }
 }

@@ -52,7 +52,7 @@ struct LastAmount {
 struct Entry {
     /// The vendor blocks this key, consumer or subject until this time.
     #[n(0)]
-    held_until: ClusterTime,
+    blocked_until: ClusterTime,
     /// The id of the newest permit whose vendor response stated the remaining quota, or 0 if there is none.
     #[n(1)]
     last_figure_permit: u64,
@@ -136,15 +136,15 @@ impl VendorReported {
     }
 
     /// How much longer the vendor blocks this key, consumer or subject.
-    pub(crate) fn held_for(&self, scope_value: &Label, now: ClusterTime) -> Nanos {
-        self.by_scope_value.get(scope_value).map_or(Nanos::ZERO, |entry| entry.held_until.since(now))
+    pub(crate) fn blocked_for(&self, scope_value: &Label, now: ClusterTime) -> Nanos {
+        self.by_scope_value.get(scope_value).map_or(Nanos::ZERO, |entry| entry.blocked_until.since(now))
     }
 
     /// The keys, consumers or subjects that the vendor blocks, or whose rate is still rising after a block.
     pub(crate) fn restricted(&self, now: ClusterTime) -> impl Iterator<Item = &Label> {
         let values = self.by_scope_value.keys();
         values.filter(move |scope_value| {
-            !self.held_for(scope_value, now).is_zero() || self.pace(scope_value, now).is_some()
+            !self.blocked_for(scope_value, now).is_zero() || self.pace(scope_value, now).is_some()
         })
     }
 
@@ -153,13 +153,13 @@ impl VendorReported {
     pub(crate) fn wait(&self, scope_value: &Label, now: ClusterTime) -> Nanos {
         let Some(entry) = self.by_scope_value.get(scope_value) else { return Nanos::ZERO };
         let ramp = entry.ramp.as_ref().map_or(Nanos::ZERO, |ramp| ramp.wait(now));
-        entry.held_until.since(now).max(ramp)
+        entry.blocked_until.since(now).max(ramp)
     }
 
     /// The reduced rate of this key, consumer or subject after the vendor's block. `None` while it is still blocked, and after
     /// the rate has recovered.
     pub(crate) fn pace(&self, scope_value: &Label, now: ClusterTime) -> Option<PaceStatus> {
-        let entry = self.by_scope_value.get(scope_value).filter(|entry| entry.held_until <= now)?;
+        let entry = self.by_scope_value.get(scope_value).filter(|entry| entry.blocked_until <= now)?;
         entry.ramp.as_ref().and_then(|ramp| ramp.status(now))
     }
 
@@ -176,7 +176,7 @@ impl VendorReported {
     ///
     /// If the table is full, evicts the unblocked entry that expires first. That loses the entry's reduced rate and its record of
     /// use outside Tollgate. Returns `false` if nothing can be evicted because all entries are blocked.
-    pub(crate) fn hold(
+    pub(crate) fn block(
         &mut self,
         scope_value: &Label,
         until: ClusterTime,
@@ -188,7 +188,7 @@ impl VendorReported {
             self.evict_one_unblocked(now);
         }
         let Some(entry) = self.get_or_insert(scope_value, now) else { return false };
-        entry.hold(until, ramp, now);
+        entry.block(until, ramp, now);
         true
     }
 
@@ -257,9 +257,9 @@ impl VendorReported {
 
     /// Evicts the unblocked entry that expires first, if there is one.
     fn evict_one_unblocked(&mut self, now: ClusterTime) {
-        let unheld = self.by_scope_value.iter().filter(|(_, entry)| entry.held_until <= now);
+        let unblocked = self.by_scope_value.iter().filter(|(_, entry)| entry.blocked_until <= now);
         let first_to_expire =
-            unheld.min_by_key(|(_, entry)| entry.ends_at).map(|(scope_value, _)| scope_value.clone());
+            unblocked.min_by_key(|(_, entry)| entry.ends_at).map(|(scope_value, _)| scope_value.clone());
         if let Some(first_to_expire) = first_to_expire {
             self.by_scope_value.remove(&first_to_expire);
         }
@@ -289,7 +289,7 @@ impl VendorReported {
 impl Entry {
     fn empty(now: ClusterTime) -> Entry {
         Entry {
-            held_until: ClusterTime(0),
+            blocked_until: ClusterTime(0),
             last_figure_permit: 0,
             period_began: now,
             by_others: 0,
@@ -303,15 +303,15 @@ impl Entry {
 
     /// Blocks this key, consumer or subject until the time `until`. A new block never ends sooner than the old one. Likewise, the
     /// new `ramp` (the gradual rise of the rate afterwards) begins and ends no sooner than the one that it replaces.
-    fn hold(&mut self, until: ClusterTime, ramp: Option<Pace>, now: ClusterTime) {
-        self.held_until = self.held_until.max(until);
+    fn block(&mut self, until: ClusterTime, ramp: Option<Pace>, now: ClusterTime) {
+        self.blocked_until = self.blocked_until.max(until);
         let old_ramp = self.ramp.take().filter(|old_ramp| !old_ramp.is_over(now));
         self.ramp = match (ramp, old_ramp) {
             (Some(ramp), Some(old_ramp)) => Some(ramp.replacing(&old_ramp, now)),
             (ramp, old_ramp) => ramp.or(old_ramp),
         };
         let ramp_ends_at = self.ramp.as_ref().map_or(until, Pace::ends_at);
-        self.ends_at = self.ends_at.max(self.held_until).max(ramp_ends_at);
+        self.ends_at = self.ends_at.max(self.blocked_until).max(ramp_ends_at);
     }
 
     /// Starts a new period if the current one has ended, and keeps the entry for at least one more period.
@@ -346,16 +346,16 @@ mod tests {
             let value = Label::default();
             let mut reported = VendorReported::default();
             let mut now = ClusterTime(1);
-            let mut held_until = None;
+            let mut blocked_until = None;
             let mut granted = 0u128;
             let mut last_amount = 0u128;
-            for (after, amount, hold) in calls {
+            for (after, amount, block) in calls {
                 now = now + Nanos(after);
-                if let Some(wait) = hold {
+                if let Some(wait) = block {
                     let until = now + Nanos(wait);
                     let ramp = Pace::rising(until, from, from + rise, Nanos(lasts));
-                    prop_assert!(reported.hold(&value, until, Some(ramp), now));
-                    held_until = held_until.max(Some(until));
+                    prop_assert!(reported.block(&value, until, Some(ramp), now));
+                    blocked_until = blocked_until.max(Some(until));
                     granted = 0;
                     last_amount = 0;
                 }
@@ -366,7 +366,7 @@ mod tests {
                 }
                 now = now + wait;
                 prop_assert!(reported.wait(&value, now).is_zero());
-                let Some(until) = held_until else { continue };
+                let Some(until) = blocked_until else { continue };
                 assert!(until <= now);
                 let since = now.since(until);
                 if since.0 >= lasts {
@@ -391,7 +391,7 @@ mod tests {
         let at = ClusterTime(7);
         let before = minicbor::to_vec((at, 1u64, at, 2u64, at, 3u64, 4u64)).unwrap();
         let reported = Entry {
-            held_until: at,
+            blocked_until: at,
             last_figure_permit: 1,
             by_others: 2,
             extra_cost: 3,
@@ -410,9 +410,9 @@ mod tests {
         let mut reported = VendorReported::default();
         let later = now + Nanos::from_secs(60);
         let soon = now + Nanos::from_secs(1);
-        reported.hold(&value, later, ramp(later), now);
+        reported.block(&value, later, ramp(later), now);
         let before = reported.clone();
-        reported.hold(&value, soon, ramp(soon), now);
+        reported.block(&value, soon, ramp(soon), now);
         assert_eq!(reported, before);
         reported.record_grant(&value, 1, later);
         let pace = reported.pace(&value, later).expect("the ramp has begun");
@@ -442,11 +442,11 @@ mod tests {
         let until = now + Nanos::from_secs(1_800);
         // Each block evicts an unblocked entry, until only blocked entries remain and the next block fails.
         for number in VALUES_MAX..2 * VALUES_MAX {
-            assert!(reported.hold(&value(number), until, None, now), "no room for block {number}");
+            assert!(reported.block(&value(number), until, None, now), "no room for block {number}");
         }
-        assert!(!reported.hold(&value(0), until, None, now));
+        assert!(!reported.block(&value(0), until, None, now));
         assert_eq!(reported.wait(&value(VALUES_MAX), now), Nanos::from_secs(1_800));
         // An entry can be evicted once its block has ended.
-        assert!(reported.hold(&value(0), until + period, None, until));
+        assert!(reported.block(&value(0), until + period, None, until));
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     },
     counter::{CounterParams, Debit, RateCounter, Slots},
     model::{Concurrency, Label, LogVersion, Nanos, Resource, Stamp},
-    state::{Counters, Debited, Hold, LimitState, ResourceState, counter_params_of},
+    state::{Counters, Debited, LimitState, PermitSlot, ResourceState, counter_params_of},
 };
 
 /// Debits the request from each limit that has room for it, and adds the debits and the slots to `new_permit`.
@@ -78,7 +78,7 @@ pub(super) fn debit_limits(
                 let share = budget_context.and_then(|budget_context| {
                     budget_context.hold(shares, demand, permit, now.cluster, reclaim_at)
                 });
-                new_permit.holds.push(Hold {
+                new_permit.slots.push(PermitSlot {
                     limit: limit_id,
                     scope_value: scope_value.clone(),
                     index,

@@ -11,7 +11,7 @@ use crate::{
         Acquire, COALESCED_LEASE_DEFAULT, ClusterTime, CoalesceKey, Label, LogVersion, Nanos, PermitId,
         Resource,
     },
-    state::{Debits, Holds, Permit},
+    state::{Debits, Permit, PermitSlots},
 };
 
 /// A permit that is being granted. It collects the debits and the slots for the permit's record.
@@ -30,7 +30,7 @@ pub(super) struct NewPermit {
     /// The amounts taken from rate limits.
     pub debits: Debits,
     /// The slots taken from concurrency limits.
-    pub holds: Holds,
+    pub slots: PermitSlots,
     /// See [`Permit::widened_by`].
     pub widened_by: Option<Nanos>,
 }
@@ -65,7 +65,7 @@ impl NewPermit {
             ends_at,
             needs_record,
             debits,
-            holds: Holds::new(),
+            slots: PermitSlots::new(),
             widened_by: None,
         }
     }
@@ -94,7 +94,7 @@ impl NewPermit {
             subject: acquire.subject.clone(),
             amounts: acquire.amounts.clone(),
             debits: self.debits,
-            holds: self.holds,
+            slots: self.slots,
             request_id: acquire.request_id.clone(),
             coalesce_key,
             reported: false,

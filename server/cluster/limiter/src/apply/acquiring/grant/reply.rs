@@ -6,7 +6,7 @@ use super::new_permit::NewPermit;
 use crate::{
     apply::acquiring::{acquire::Plan, evaluate, request::Demand},
     model::{Grant, LimitKind, LimitUsage, LogVersion, Nanos, PermitId, Resource, Slot, Stamp},
-    state::{Hold, ResourceState},
+    state::{PermitSlot, ResourceState},
 };
 
 /// Builds the reply, after the limits have been debited. Moves the key out of `plan`.
@@ -23,7 +23,7 @@ pub(super) fn build(
         use_within: use_within(&state.effective, &plan.demands, log_version)
             .map(|tolerance| tolerance + permit.widened_by.unwrap_or_default()),
         lease: if permit.leased { permit.lease } else { None },
-        slots: granted_slots(state, &plan.demands, &permit.holds, permit.id),
+        slots: granted_slots(state, &plan.demands, &permit.slots, permit.id),
         usage: usage_after_debit(state, &plan.demands, now),
         replayed: false,
         alternative: plan.alternative,
@@ -57,17 +57,17 @@ fn needs_deadline(kind: &LimitKind, log_version: LogVersion) -> bool {
 fn granted_slots(
     state: &ResourceState,
     demands: &[Demand],
-    holds: &[Hold],
+    permit_slots: &[PermitSlot],
     permit: PermitId,
 ) -> SmallVec<[Slot; 1]> {
     let mut slots = SmallVec::new();
     for demand in demands.iter().filter(|demand| demand.is_enforced_slot(&state.effective)) {
         let id = state.limits[demand.limit].id;
-        let Some(hold) = holds.iter().find(|hold| hold.limit == id) else { continue };
+        let Some(slot) = permit_slots.iter().find(|slot| slot.limit == id) else { continue };
         let limit = state.effective.limits[demand.limit].name.clone();
         // The generation must grow with each new holder of the slot, as permit ids do.
         let generation = if crate::seeded_bug!("generation-in-a-byte") { permit.0 & 0xff } else { permit.0 };
-        slots.push(Slot { limit, index: hold.index, generation });
+        slots.push(Slot { limit, index: slot.index, generation });
     }
     slots
 }
