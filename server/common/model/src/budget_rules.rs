@@ -11,9 +11,6 @@ use super::{
     validate::Validator,
 };
 
-/// The validator takes a path and a field below it. This value means that the path already names the field.
-const NO_SUBFIELD: &str = "";
-
 impl Budget {
     /// The maximum number of consumer patterns in a budget.
     pub const MAX_CONSUMERS: usize = 32;
@@ -34,7 +31,7 @@ impl Resource {
     pub const MAX_AGEING: Nanos = Nanos::from_secs(3600);
 
     pub(super) fn check_budgets(&self, validator: &mut Validator) {
-        validator.range("budgets", NO_SUBFIELD, self.budgets.len(), 0, Self::MAX_BUDGETS);
+        validator.range("budgets", None, self.budgets.len(), 0, Self::MAX_BUDGETS);
         let mut names = BTreeSet::new();
         let mut reserved = BTreeMap::new();
         for (index, budget) in self.budgets.iter().enumerate() {
@@ -57,16 +54,16 @@ impl Resource {
 
     pub(super) fn check_queueing(&self, validator: &mut Validator) {
         let queueing = &self.queueing;
-        validator.range("max_waiters", NO_SUBFIELD, queueing.max_waiters, 1, Self::MAX_WAITERS);
+        validator.range("max_waiters", None, queueing.max_waiters, 1, Self::MAX_WAITERS);
         let max = queueing.max_waiters.max(1);
         validator.cross_field_range(
             "max_waiters_per_consumer",
-            NO_SUBFIELD,
+            None,
             queueing.max_waiters_per_consumer,
             1,
             max,
         );
-        validator.range("ageing", NO_SUBFIELD, queueing.ageing, Self::MIN_AGEING, Self::MAX_AGEING);
+        validator.range("ageing", None, queueing.ageing, Self::MIN_AGEING, Self::MAX_AGEING);
     }
 
     /// Validates a budget's shares. `reserved` accumulates the percentage of each limit that the budgets checked so far reserve.
@@ -124,7 +121,7 @@ impl Budget {
             if pattern.is_empty() {
                 validator.contradiction(
                     path,
-                    &format!("consumers[{index}]"),
+                    format!("consumers[{index}]").as_str(),
                     "must not be empty; `**` matches everything",
                 );
             }

@@ -198,7 +198,7 @@ impl Resource {
         if consecutive_failures == 0 && failure_percent == 0 {
             check.contradiction(
                 PATH,
-                "",
+                None,
                 "needs consecutive_failures or failure_percent: it would never open",
             );
         }

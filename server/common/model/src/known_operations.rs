@@ -52,14 +52,14 @@ impl Resource {
 
     pub(super) fn check_known_operations(&self, check: &mut Validator) {
         let KnownOperations { patterns, others } = &self.known_operations;
-        check.range("known_operations", "", patterns.len(), 0, KnownOperations::MAX);
+        check.range("known_operations", None, patterns.len(), 0, KnownOperations::MAX);
         for (index, _) in patterns.iter().enumerate().filter(|(_, pattern)| pattern.is_empty()) {
-            check.contradiction(&format!("known_operations[{index}]"), "", "must not be empty");
+            check.contradiction(&format!("known_operations[{index}]"), None, "must not be empty");
         }
         let knows_no_operation = self.operation_patterns().next().is_none();
         if knows_no_operation && *others != UnknownOperations::Accept {
             let problem = "needs known operations: neither known_operations nor a limit names one";
-            check.contradiction("unknown_operations", "", problem);
+            check.contradiction("unknown_operations", None, problem);
         }
     }
 }

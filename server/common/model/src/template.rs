@@ -38,18 +38,18 @@ impl Resource {
         // These are top-level fields of the resource, so the second part of each field path is empty.
         match (self.instances, self.name.is_template()) {
             (Some(InstanceRules { max, idle_timeout }), true) => {
-                check.range("max_instances", "", max, 1, InstanceRules::MAX);
+                check.range("max_instances", None, max, 1, InstanceRules::MAX);
                 let shortest = InstanceRules::IDLE_TIMEOUT_MIN;
                 let longest = InstanceRules::IDLE_TIMEOUT_MAX;
-                check.range("instance_idle_timeout", "", idle_timeout, shortest, longest);
+                check.range("instance_idle_timeout", None, idle_timeout, shortest, longest);
             }
             (Some(rules), false) => {
                 // Report the field that the user has set. A timeout at its default was probably left out.
                 let has_timeout = rules.idle_timeout != InstanceRules::default().idle_timeout;
                 let field = if has_timeout { "instance_idle_timeout" } else { "max_instances" };
-                check.contradiction(field, "", "is only for a template, whose name ends in `/*`");
+                check.contradiction(field, None, "is only for a template, whose name ends in `/*`");
             }
-            (None, true) => check.contradiction("max_instances", "", "is required for a template"),
+            (None, true) => check.contradiction("max_instances", None, "is required for a template"),
             (None, false) => {}
         }
     }

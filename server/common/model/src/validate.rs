@@ -1,7 +1,7 @@
 //! Validates a resource beyond the types of its fields. Violations name fields as the public API does. `budget_rules.rs`
 //! validates budgets.
 //!
-//! A check names its field in two parts, such as `"limits[0]", "name"`. The second is `""` if the first is the whole path.
+//! A check names its field in two parts, such as `"limits[0]", "name"`. The second is `None` if the first is the whole path.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -55,7 +55,7 @@ impl Resource {
     }
 
     fn check_limits(&self, validator: &mut Validator) {
-        validator.range("limits", "", self.limits.len(), 1, Self::MAX_LIMITS);
+        validator.range("limits", None, self.limits.len(), 1, Self::MAX_LIMITS);
         let mut names = BTreeSet::new();
         for (index, limit) in self.limits.iter().enumerate() {
             let path = format!("limits[{index}]");
@@ -74,20 +74,20 @@ impl Resource {
     }
 
     fn check_keys(&self, validator: &mut Validator) {
-        validator.range("keys", "", self.keys.len(), 0, Self::MAX_KEYS);
+        validator.range("keys", None, self.keys.len(), 0, Self::MAX_KEYS);
         let mut keys = BTreeSet::new();
         for (index, key) in self.keys.iter().enumerate() {
             let path = format!("keys[{index}]");
             if key.is_empty() {
-                validator.contradiction(&path, "", "must not be empty");
+                validator.contradiction(&path, None, "must not be empty");
             } else if !keys.insert(key) {
-                validator.contradiction(&path, "", format!("`{key}` is already listed"));
+                validator.contradiction(&path, None, format!("`{key}` is already listed"));
             }
         }
     }
 
     fn check_operation_costs(&self, validator: &mut Validator) {
-        validator.range("operation_costs", "", self.operation_costs.len(), 0, Self::MAX_OPERATION_COSTS);
+        validator.range("operation_costs", None, self.operation_costs.len(), 0, Self::MAX_OPERATION_COSTS);
         for (index, OperationCost { operation, cost }) in self.operation_costs.iter().enumerate() {
             let path = format!("operation_costs[{index}]");
             if operation.is_empty() {
@@ -101,12 +101,12 @@ impl Resource {
     fn check_durations(&self, validator: &mut Validator) {
         validator.range(
             "dispatch_tolerance",
-            "",
+            None,
             self.dispatch_tolerance,
             Nanos::ZERO,
             Self::MAX_DISPATCH_TOLERANCE,
         );
-        validator.range("settle_within", "", self.settle_within, Nanos::ZERO, Self::MAX_SETTLE_WITHIN);
+        validator.range("settle_within", None, self.settle_within, Nanos::ZERO, Self::MAX_SETTLE_WITHIN);
         // Counters track only two windows, so a call must not be able to arrive in more than two. That holds if the dispatch
         // tolerance is less than half of a window, because the clock skew is at most a quarter of a window.
         let shortest = self.limits.iter().filter_map(|limit| limit.window_period()).min();
@@ -115,7 +115,7 @@ impl Resource {
         {
             validator.contradiction(
                 "dispatch_tolerance",
-                "",
+                None,
                 format!(
                     "must be less than half of the shortest window, which is {shortest}, not {}",
                     self.dispatch_tolerance
@@ -145,7 +145,7 @@ impl Limit {
             if pattern.is_empty() {
                 validator.contradiction(
                     path,
-                    &format!("operations[{index}]"),
+                    format!("operations[{index}]").as_str(),
                     "must not be empty; `**` matches everything",
                 );
             }
@@ -273,27 +273,27 @@ pub(super) struct Validator {
 }
 
 impl Validator {
-    /// Records a violation unless `value` is in `min..=max`. It names `path.field`, or just `path` if `field` is empty.
-    pub(super) fn range<T: PartialOrd + Display>(
+    /// Records a violation unless `value` is in `min..=max`. It names `path.field`, or just `path` if `field` is `None`.
+    pub(super) fn range<'a, T: PartialOrd + Display>(
         &mut self,
         path: &str,
-        field: &str,
+        field: impl Into<Option<&'a str>>,
         value: T,
         min: T,
         max: T,
     ) {
         if value < min || value > max {
             let problem = format!("must be {min} to {max}, not {value}");
-            self.violations.push(Violation::new(field_path(path, field), problem));
+            self.violations.push(Violation::new(field_path(path, field.into()), problem));
         }
     }
 
     /// Checks that `value` is between `min` and `max`, where those bounds come from other fields. A violation is therefore
     /// marked as a contradiction between fields.
-    pub(super) fn cross_field_range<T: PartialOrd + Display>(
+    pub(super) fn cross_field_range<'a, T: PartialOrd + Display>(
         &mut self,
         path: &str,
-        field: &str,
+        field: impl Into<Option<&'a str>>,
         value: T,
         min: T,
         max: T,
@@ -307,15 +307,22 @@ impl Validator {
 
     /// Records a violation with its own message, and marks it as a contradiction. Most are conflicts between fields, but empty
     /// entries of lists are reported in this way too.
-    pub(super) fn contradiction(&mut self, path: &str, field: &str, problem: impl Into<String>) {
-        let violation = Violation::new(field_path(path, field), problem);
+    pub(super) fn contradiction<'a>(
+        &mut self,
+        path: &str,
+        field: impl Into<Option<&'a str>>,
+        problem: impl Into<String>,
+    ) {
+        let violation = Violation::new(field_path(path, field.into()), problem);
         self.violations.push(Violation { is_contradiction: true, ..violation });
     }
 }
 
-fn field_path(path: &str, field: &str) -> String {
-    let dot = if field.is_empty() { "" } else { "." };
-    format!("{path}{dot}{field}")
+fn field_path(path: &str, field: Option<&str>) -> String {
+    match field {
+        Some(field) => format!("{path}.{field}"),
+        None => path.to_owned(),
+    }
 }
 
 #[cfg(test)]

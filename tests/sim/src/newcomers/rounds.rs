@@ -29,16 +29,14 @@ const TIMEOUT_MS: u64 = 1_500;
 /// Marks the end of a round in the digest of the trace.
 const ROUND_TAG: u64 = 6;
 
-/// The round of a process that has just started. Real rounds are numbered from 1, across all machines.
-const NO_ROUND: u64 = 0;
-
 /// The destination of a question to an address that no machine has. Real hosts are numbered from 1.
 const NO_HOST: Host = 0;
 
 /// The process of a machine without an id.
 pub(super) struct Discovery {
     newcomer: Newcomer,
-    round: u64,
+    /// The current round, numbered across all machines. `None` if the process has just started.
+    round: Option<u64>,
     /// This round's answer from each peer address. `None` until the answer or its timeout arrives.
     answers: BTreeMap<String, Option<Result<DiscoveryResponse, String>>>,
 }
@@ -74,7 +72,7 @@ impl Simulation {
     pub(crate) fn handle_discovery_event(&mut self, event: DiscoveryEvent) {
         match event {
             DiscoveryEvent::Start(host) => self.start_discovery(host),
-            DiscoveryEvent::Resume(host, round) => self.begin_round(host, round),
+            DiscoveryEvent::Resume(host, round) => self.begin_round(host, Some(round)),
             DiscoveryEvent::DiscoveryRequest(exchange, question) => self.answer_question(exchange, &question),
             DiscoveryEvent::DiscoveryResponse(exchange, answer) => {
                 self.receive_discovery_answer(exchange, answer)
@@ -90,14 +88,14 @@ impl Simulation {
             return;
         }
         let newcomer = self.newcomer(host, machine.incarnation);
-        self.set_process(host, Some(Discovery { newcomer, round: NO_ROUND, answers: BTreeMap::new() }));
-        self.begin_round(host, NO_ROUND);
+        self.set_process(host, Some(Discovery { newcomer, round: None, answers: BTreeMap::new() }));
+        self.begin_round(host, None);
     }
 
     /// Stores the first answer to a question of the current round. The timeout, which is always scheduled, is an answer too.
     fn receive_discovery_answer(&mut self, exchange: Exchange, answer: Result<DiscoveryResponse, String>) {
         let Some(discovery) = self.discovery(exchange.caller) else { return };
-        if discovery.round == exchange.round
+        if discovery.round == Some(exchange.round)
             && let Some(stored) = discovery.answers.get_mut(&exchange.address)
             && stored.is_none()
         {
@@ -130,7 +128,7 @@ impl Simulation {
 
     /// Sends the next round of questions. Sends nothing if `previous_round` is no longer the machine's current round, as after a
     /// restart.
-    fn begin_round(&mut self, caller: Host, previous_round: u64) {
+    fn begin_round(&mut self, caller: Host, previous_round: Option<u64>) {
         self.newcomers.rounds += 1;
         let round = self.newcomers.rounds;
         let Some(discovery) = self.discovery(caller).filter(|discovery| discovery.round == previous_round)
@@ -138,7 +136,7 @@ impl Simulation {
             return;
         };
         let questions = discovery.newcomer.begin_round();
-        discovery.round = round;
+        discovery.round = Some(round);
         discovery.answers = questions.keys().map(|address| (address.clone(), None)).collect();
         for (address, question) in questions {
             let to = self.newcomers.host_at(&address).unwrap_or(NO_HOST);
@@ -213,11 +211,11 @@ impl Simulation {
     /// Ends the round once every question has an answer or has timed out. The machine then takes its id, asks again, or crashes.
     fn end_round_if_answered(&mut self, host: Host) {
         let Some(discovery) = self.discovery(host) else { return };
+        let Some(round) = discovery.round else { return };
         let answers =
             discovery.answers.iter().map(|(address, answer)| Some((address.clone(), answer.clone()?)));
         let Some(answers) = answers.collect::<Option<BTreeMap<_, _>>>() else { return };
         let outcome = discovery.newcomer.end_round(answers.clone());
-        let round = discovery.round;
         let pause_ms = if discovery.newcomer.is_confirming() { 0 } else { PAUSE_BETWEEN_ROUNDS_MS };
         self.trace.add_to_digest(&[self.now.0, ROUND_TAG, host, u64::from(outcome.is_ok())]);
 

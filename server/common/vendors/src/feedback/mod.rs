@@ -27,9 +27,6 @@ use crate::{
 /// The most dimensions for which a response can state a cost.
 const AMOUNTS_MAX: usize = 16;
 
-/// The status in feedback that has no HTTP status.
-const NO_STATUS: u32 = 0;
-
 /// What the feedback on a call means for the limiter and for the client.
 pub struct InterpretedFeedback {
     /// How the call ended.
@@ -65,7 +62,9 @@ pub fn interpret(
     let verdict = if parsed.report.limited {
         parsed.verdict
     } else {
-        corrected_verdict(parsed.verdict, outcome, feedback.status)
+        // On the wire, 0 means that the call has no HTTP status.
+        let status = (feedback.status != 0).then_some(feedback.status);
+        corrected_verdict(parsed.verdict, outcome, status)
     };
     let response = v1::ReportFeedbackResponse {
         // Set `limited` only if the vendor did no work, because existing client versions retry every limited call, even a write.
@@ -157,14 +156,15 @@ fn outcome_by_cause(status: u32, parsed: &ParsedResponse) -> Option<CallOutcome>
 }
 
 /// Corrects the verdict with the call's outcome, which may show a refusal, or how a call without a status ended.
-fn corrected_verdict(verdict: Verdict, outcome: CallOutcome, status: u32) -> Verdict {
+fn corrected_verdict(verdict: Verdict, outcome: CallOutcome, status: Option<u32>) -> Verdict {
     match outcome {
         CallOutcome::Throttled if verdict.performed != Performed::Partly => {
-            Verdict::new(if status < 500 { Performed::No } else { Performed::Unknown }, Cause::Limit)
+            let is_server_error = status.is_some_and(|status| status >= 500);
+            Verdict::new(if is_server_error { Performed::Unknown } else { Performed::No }, Cause::Limit)
         }
         CallOutcome::NotSent => Verdict::new(Performed::No, Cause::Vendor),
-        CallOutcome::Ok if status == NO_STATUS => Verdict::SUCCESS,
-        CallOutcome::ClientError if status == NO_STATUS => Verdict::new(Performed::No, Cause::Call),
+        CallOutcome::Ok if status.is_none() => Verdict::SUCCESS,
+        CallOutcome::ClientError if status.is_none() => Verdict::new(Performed::No, Cause::Call),
         _ => verdict,
     }
 }

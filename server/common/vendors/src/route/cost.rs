@@ -52,7 +52,7 @@ impl PendingQuantity {
                         capture.find(captures, query).and_then(|text| quantity.read_from_text(&text))
                 }
                 // A template without a variable is the default, such as `100`.
-                None => quantity.fallback = template.fill("").parse().ok(),
+                None => quantity.fallback = template.literal_text().parse().ok(),
             }
             if quantity.fallback.is_some() {
                 break;

@@ -50,9 +50,6 @@ pub use self::{
     template::{Template, Variable},
 };
 
-/// Fills a template that has no variable, and so ignores the value.
-const NO_VALUE: &str = "";
-
 /// Routes in the order of their file. The first that matches a call counts.
 #[derive(Clone, Debug, Default)]
 pub struct Routes(Vec<Route>);
@@ -148,7 +145,7 @@ impl Route {
             (Some(operation), Some(condition)) if operation.variable().is_some() => {
                 condition.is.iter().map(|value| operation.fill(value)).collect()
             }
-            (operation, _) => operation.iter().map(|operation| operation.fill(NO_VALUE)).collect(),
+            (operation, _) => operation.iter().map(Template::literal_text).collect(),
         }
     }
 
@@ -163,16 +160,19 @@ impl Route {
     /// Builds the match for a call whose method and path fit this route. Returns `None` if the call fails `only_if`.
     fn apply(&self, captures: &Captures<'_>, query: &str) -> Option<Match> {
         // The operation gets the value as `only_if.is` spells it, so that it never contains the caller's own text.
-        let mut listed_spelling = NO_VALUE;
+        let mut listed_spelling = None;
         if let Some(condition) = &self.only_if {
             let value = condition.value.find(captures, query)?;
             if !condition.accepts(&value) {
                 return None;
             }
-            listed_spelling = condition.listed_spelling(&value).unwrap_or(NO_VALUE);
+            listed_spelling = condition.listed_spelling(&value);
         }
         Some(Match {
-            operation: self.operation.as_ref().map(|operation| operation.fill(listed_spelling)),
+            operation: self.operation.as_ref().map(|operation| match listed_spelling {
+                Some(value) => operation.fill(value),
+                None => operation.literal_text(),
+            }),
             settings: self.settings.clone(),
             quantity: self.quantity.as_ref().map(|quantity| PendingQuantity::new(quantity, captures, query)),
             subject: (!self.subjects.is_empty())

@@ -56,7 +56,7 @@ impl PendingRecords {
                         records.in_url.add(template, id);
                     }
                 }
-                None => records.in_url.ids.push(template.fill("")),
+                None => records.in_url.ids.push(template.literal_text()),
             }
         }
         records.unless_in_body = unless.iter().filter_map(body_path).map(str::to_owned).collect();

@@ -36,7 +36,7 @@ impl PendingSubject {
                     subject.fallback =
                         variable.find(captures, query).and_then(|value| label(template, &value));
                 }
-                None => subject.fallback = Some(template.fill("")),
+                None => subject.fallback = Some(template.literal_text()),
             }
             if subject.fallback.is_some() {
                 break;

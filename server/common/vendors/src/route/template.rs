@@ -35,6 +35,11 @@ impl Template {
         let value = if self.variable.is_some() { value } else { "" };
         [&self.prefix, value, &self.suffix].concat()
     }
+
+    /// The text without its variable, which is the whole text if it has none.
+    pub(super) fn literal_text(&self) -> String {
+        self.fill("")
+    }
 }
 
 impl Variable {
@@ -88,7 +93,7 @@ impl fmt::Display for Template {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.variable {
             Some(variable) => f.write_str(&self.fill(&variable.to_string())),
-            None => f.write_str(&self.fill("")),
+            None => f.write_str(&self.literal_text()),
         }
     }
 }

@@ -23,9 +23,6 @@ use crate::{
 const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// Stands in a reply for a version that cannot be stated.
-const NO_VERSION: u64 = 0;
-
 /// The teams whose cached vendor responses an invalidation applies to.
 #[derive(Clone, Copy)]
 enum Teams {
@@ -81,7 +78,7 @@ impl Limiter {
         let last_prefix = report.prefixes.last().map_or("", CoalesceKey::as_str);
         let hashes: Vec<_> = self.prefixes_of(resource, report.team, last_prefix).collect();
         let is_only_write = self.invalidations.is_only_write(resource, &hashes, report.write_id, now);
-        let before = if is_only_write { self.oldest_valid_version(resource, &hashes) } else { NO_VERSION };
+        let before = if is_only_write { self.oldest_valid_version(resource, &hashes) } else { None };
 
         let invalidated = self.invalidate_prefixes(report);
 
@@ -90,7 +87,9 @@ impl Limiter {
             return Ok(CommandOutcome::Invalidated(invalidated));
         }
         let after = self.oldest_valid_version(resource, &hashes);
-        Ok(CommandOutcome::WriteReported(invalidated, WriteVersions { before, after }))
+        // The reply encodes an unknown version as 0.
+        let versions = WriteVersions { before: before.unwrap_or(0), after: after.unwrap_or(0) };
+        Ok(CommandOutcome::WriteReported(invalidated, versions))
     }
 
     /// Drops the results that the cluster itself stores under the write's prefixes, and marks the responses in the proxies'
@@ -122,10 +121,10 @@ impl Limiter {
         invalidated
     }
 
-    /// The oldest version that is valid for a cache key with these prefixes, or `NO_VERSION` if no proxy caches the resource.
-    fn oldest_valid_version(&self, resource: &ResourceName, prefixes: &[PrefixHash]) -> u64 {
+    /// The oldest version that is valid for a cache key with these prefixes, or `None` if no proxy caches the resource.
+    fn oldest_valid_version(&self, resource: &ResourceName, prefixes: &[PrefixHash]) -> Option<u64> {
         let validity = self.invalidations.validity(resource, prefixes.iter().copied(), self.now.cluster);
-        validity.map_or(NO_VERSION, |validity| validity.oldest_valid_version)
+        validity.map(|validity| validity.oldest_valid_version)
     }
 
     /// Applies an `InvalidateResults` command with a prefix to the responses in the proxies' disk caches too. This is needed

@@ -213,7 +213,7 @@ impl Item {
                 let capture = self.captures.iter().find(|(known, _)| known == name);
                 template.fill(capture.map_or("", |(_, value)| value))
             }
-            _ => template.fill(""),
+            _ => template.literal_text(),
         }
     }
 }
