@@ -67,6 +67,13 @@ fn the_phase_modules_of_the_proxy_have_no_circular_imports() {
 }
 
 #[test]
+fn the_transport_modules_of_the_rust_client_have_no_circular_imports() {
+    let imports = imports::of_crate(&repository_root().join("client/rust"));
+
+    assert_eq!(modules_in_cycles(&imports, &["transport"]), [""; 0]);
+}
+
+#[test]
 fn a_cycle_is_found_through_nested_imports_relative_paths_and_reexports() {
     let directory = tempfile::tempdir().unwrap();
     // The cycle is a -> b -> c -> a. Module d is not part of it, because only its tests import a.

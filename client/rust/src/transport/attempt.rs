@@ -86,10 +86,13 @@ impl Try {
         let node = self.node.clone();
         let traffic_class = self.traffic_class;
         let timeout = self.timeout;
-        Either::Right(
-            node.multiplexer(traffic_class)
-                .send(&node, traffic_class, call, timeout, |call| self.unary_call(call)),
-        )
+        Either::Right(node.multiplexer(traffic_class).send(
+            &node.connections,
+            traffic_class,
+            call,
+            timeout,
+            |call| self.unary_call(call),
+        ))
     }
 
     async fn unary_call(self, call: Call) -> Result<Response<Answer>, Status> {

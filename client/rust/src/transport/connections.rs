@@ -4,13 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use http::uri::Scheme;
 use tokio::runtime::Handle;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{
+    Request,
+    transport::{Channel, Endpoint, Uri},
+};
 
 use crate::{
     error::Error,
     runtimes::Runtimes,
     transport::{
-        link::Link, multiplex::Multiplexers, network::Network, route::Route, silent_leader::Activity,
+        link::Link, network::Network, route::Route, security::Security, session::Session,
         timeouts::CONNECT_TIMEOUT, traffic_class::TrafficClass,
     },
 };
@@ -35,7 +38,7 @@ const CALLS_MAX: usize = 16_384;
 /// 0.4.20), so the allowance is sized for millions of them.
 const WINDOW: u32 = 1 << 30;
 
-/// The connections to one node. Each is made when it is first needed.
+/// The connections to one node, and the credentials for requests on them. Each connection is made when it is first needed.
 pub(crate) struct Connections {
     /// Carries requests that may wait in the cluster's queue.
     queued: Channel,
@@ -45,9 +48,8 @@ pub(crate) struct Connections {
     control: Channel,
     /// Finds out whether HTTP/2, HTTP/1.1 or a network proxy reaches the node. `None` for a channel that the user supplied.
     route: Option<Arc<Route>>,
-    pub(super) multiplexers: Multiplexers,
-    /// Tracks the node's open requests and its last response, to detect a leader that has gone silent.
-    pub(super) activity: Activity,
+    security: Arc<Security>,
+    session: Arc<Session>,
 }
 
 impl Connections {
@@ -82,21 +84,32 @@ impl Connections {
             immediate,
             control,
             route: Some(Arc::new(Route::new(endpoint, network.clone()))),
-            multiplexers: Default::default(),
-            activity: Activity::default(),
+            security: network.security.clone(),
+            session: network.session.clone(),
         })
     }
 
     /// Sends all requests over one channel that the user supplied.
-    pub(crate) fn given(channel: Channel) -> Connections {
+    pub(crate) fn given(channel: Channel, network: &Network) -> Connections {
         Connections {
             queued: channel.clone(),
             immediate: channel.clone(),
             control: channel,
             route: None,
-            multiplexers: Default::default(),
-            activity: Activity::default(),
+            security: network.security.clone(),
+            session: network.session.clone(),
         }
+    }
+
+    /// Adds the client's token and session to the request.
+    pub(super) fn add_credentials<T>(&self, request: &mut Request<T>) {
+        self.security.add_credentials(request);
+        self.session.add_header(request);
+    }
+
+    /// The token that [`add_credentials`](Connections::add_credentials) would add now.
+    pub(super) fn token(&self) -> Option<String> {
+        self.security.token()
     }
 
     pub(crate) fn link(&self, traffic_class: TrafficClass) -> Link {

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 use tollgate_proto::v1::{GetClusterRequest, cluster_service_client::ClusterServiceClient};
 use tonic::{
@@ -25,14 +25,13 @@ use crate::{
     error::Error,
     runtimes::Runtimes,
     transport::{
+        activity::{Activity, Term},
         connections::Connections,
         link::Link,
-        multiplex::Multiplexer,
+        multiplex::{Multiplexer, Multiplexers},
         network::Network,
         outage::{INITIAL_PING_AFTER, OutageTracker},
         security::Security,
-        session::Session,
-        silent_leader::{Activity, term_in},
         traffic_class::TrafficClass,
         try_error::TryError,
     },
@@ -52,9 +51,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) address: Arc<str>,
-    connections: Arc<Connections>,
-    security: Arc<Security>,
-    session: Arc<Session>,
+    pub(super) connections: Arc<Connections>,
+    multiplexers: Arc<Multiplexers>,
+    activity: Arc<Mutex<Activity>>,
 }
 
 /// The client's configured nodes, and its current choice of node.
@@ -115,14 +114,8 @@ impl Nodes {
 
     /// Uses a single channel that the user supplied, and ignores leader addresses in responses.
     pub(crate) fn over(channel: Channel, runtimes: &Runtimes) -> Nodes {
-        let connections = Arc::new(Connections::given(channel));
         let network = Arc::new(Network::new(Security::default(), runtimes));
-        let node = Node {
-            address: "the given channel".into(),
-            connections,
-            security: network.security.clone(),
-            session: network.session.clone(),
-        };
+        let node = Node::with_connections("the given channel", Connections::given(channel, &network));
         Nodes { follows_leader: false, ..Nodes::from_nodes(vec![node], HTTP, network) }
     }
 
@@ -177,13 +170,15 @@ impl Nodes {
         self.follow(address);
     }
 
-    pub(super) fn term(&self) -> u64 {
-        self.term.load(Ordering::Relaxed)
+    pub(super) fn term(&self) -> Option<Term> {
+        Term::new(self.term.load(Ordering::Relaxed))
     }
 
-    pub(super) fn note_term(&self, term: u64) {
-        if term > self.term() {
-            self.term.fetch_max(term, Ordering::Relaxed);
+    pub(super) fn note_term(&self, term: Option<Term>) {
+        if let Some(term) = term
+            && Some(term) > self.term()
+        {
+            self.term.fetch_max(term.get(), Ordering::Relaxed);
         }
     }
 
@@ -386,13 +381,16 @@ impl Node {
             return Err(invalid());
         }
 
-        let connections = Arc::new(Connections::to(uri, network)?);
-        Ok(Node {
+        Ok(Node::with_connections(address, Connections::to(uri, network)?))
+    }
+
+    fn with_connections(address: &str, connections: Connections) -> Node {
+        Node {
             address: address.into(),
-            connections,
-            security: network.security.clone(),
-            session: network.session.clone(),
-        })
+            connections: Arc::new(connections),
+            multiplexers: Arc::default(),
+            activity: Arc::default(),
+        }
     }
 
     /// Sends a read-only request, to check whether the node responds. Returns the response's metadata.
@@ -408,26 +406,25 @@ impl Node {
 
     /// Adds the client's token and session to the request.
     pub(crate) fn add_credentials<T>(&self, request: &mut Request<T>) {
-        self.security.add_credentials(request);
-        self.session.add_header(request);
+        self.connections.add_credentials(request);
     }
 
-    /// The token that [`add_credentials`](Node::add_credentials) would add now.
-    pub(super) fn token(&self) -> Option<String> {
-        self.security.token()
-    }
-
-    pub(super) fn activity(&self) -> &Activity {
-        &self.connections.activity
+    pub(super) fn activity(&self) -> MutexGuard<'_, Activity> {
+        self.activity.lock()
     }
 
     pub(super) fn multiplexer(&self, traffic_class: TrafficClass) -> Arc<Multiplexer> {
-        self.connections.multiplexers.for_current_runtime(traffic_class)
+        self.multiplexers.for_current_runtime(traffic_class)
     }
 
     pub(crate) fn link(&self, traffic_class: TrafficClass) -> Link {
         self.connections.link(traffic_class)
     }
+}
+
+/// The leader's term in a response. `None` if the node runs a release that does not send it.
+fn term_in(metadata: &MetadataMap) -> Option<Term> {
+    metadata.get("tollgate-term")?.to_str().ok()?.parse().ok()
 }
 
 #[cfg(test)]

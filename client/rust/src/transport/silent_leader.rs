@@ -6,13 +6,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tollgate_proto::v1::{GetLeaderRequest, GetLeaderResponse, cluster_service_client::ClusterServiceClient};
-use tonic::{Request, Status, metadata::MetadataMap};
+use tonic::{Request, Status};
 
 use super::{
+    activity::Term,
     nodes::{Node, Nodes},
     traffic_class::TrafficClass,
 };
@@ -22,27 +22,6 @@ const SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// The interval between questions while the silence lasts, and the timeout of each.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-
-/// Stands for a term that is not known. A leader's term is at least 1.
-const UNKNOWN_TERM: u64 = 0;
-
-/// The open requests of one node.
-#[derive(Default)]
-pub(super) struct Activity(Mutex<ActivityState>);
-
-#[derive(Default)]
-struct ActivityState {
-    open_requests: usize,
-    /// The time of the node's last response, or of the first open request if that is later. `None` if no request is open.
-    silent_since: Option<Instant>,
-    /// The highest Raft term that the client knew at `silent_since`. A leader in a later term has replaced this node. The
-    /// client's current term cannot show that, because a response from the new leader may already have raised it.
-    term_before_silence: u64,
-    /// Whether a task runs [`watch`] for this node.
-    is_watched: bool,
-    /// Cancelled when another leader has replaced this node, which fails all requests that are open at that time.
-    replaced: CancellationToken,
-}
 
 /// Tells a request that another leader has replaced its node. It counts as an open request of that node until it is dropped.
 pub(crate) struct LeaderWatch<'a> {
@@ -54,10 +33,10 @@ pub(crate) struct LeaderWatch<'a> {
 impl<'a> LeaderWatch<'a> {
     /// Registers an open request. Spawns the node's `watch` task if it is not running and there is another node to ask.
     pub(crate) fn new(nodes: &'a Arc<Nodes>, node: &'a Node) -> LeaderWatch<'a> {
-        let mut state = node.activity().0.lock();
+        let mut state = node.activity();
         state.open_requests += 1;
         if state.open_requests == 1 {
-            state.restart_silence_timer(nodes);
+            state.restart_silence_timer(nodes.term());
         }
 
         let replaced = state.replaced.clone();
@@ -71,7 +50,7 @@ impl<'a> LeaderWatch<'a> {
 
     /// Records that the node has sent something.
     pub(crate) fn record_response(&self) {
-        self.node.activity().0.lock().restart_silence_timer(self.nodes);
+        self.node.activity().restart_silence_timer(self.nodes.term());
     }
 
     /// Resolves if another node has become the leader while this node was silent.
@@ -86,7 +65,7 @@ impl<'a> LeaderWatch<'a> {
 
 impl Drop for LeaderWatch<'_> {
     fn drop(&mut self) {
-        let mut state = self.node.activity().0.lock();
+        let mut state = self.node.activity();
         state.open_requests -= 1;
         if state.open_requests == 0 {
             state.silent_since = None;
@@ -94,41 +73,12 @@ impl Drop for LeaderWatch<'_> {
     }
 }
 
-impl Activity {
-    /// Returns when the node's silence began. If no request is open, marks the node as unwatched and returns `None`. One lock
-    /// covers both steps, so that a new request cannot be left without a `watch` task.
-    fn continue_or_end_watch(&self, nodes: &Nodes) -> Option<Instant> {
-        let mut state = self.0.lock();
-        let Some(silent_since) = state.silent_since else {
-            state.is_watched = false;
-            return None;
-        };
-        // If no term was known when the silence began, the client's initial ping may have returned a term since then.
-        if state.term_before_silence == UNKNOWN_TERM {
-            state.term_before_silence = nodes.term();
-        }
-        Some(silent_since)
-    }
-}
-
-impl ActivityState {
-    fn restart_silence_timer(&mut self, nodes: &Nodes) {
-        self.silent_since = Some(Instant::now());
-        self.term_before_silence = nodes.term();
-    }
-}
-
-/// The leader's term in a response, or `UNKNOWN_TERM` if the node runs a release that does not send it.
-pub(super) fn term_in(metadata: &MetadataMap) -> u64 {
-    metadata.get("tollgate-term").and_then(|term| term.to_str().ok()?.parse().ok()).unwrap_or(UNKNOWN_TERM)
-}
-
 /// Polls other nodes for a new leader whenever `node` has been silent for `SILENT_FOR`. Ends when `node` has no open requests.
 async fn watch(nodes: Arc<Nodes>, node: Node) {
     let mut next_check_at = Instant::now() + SILENT_FOR;
     loop {
         sleep_until(next_check_at).await;
-        let Some(silent_since) = node.activity().continue_or_end_watch(&nodes) else { return };
+        let Some(silent_since) = node.activity().continue_or_end_watch(nodes.term()) else { return };
         let now = Instant::now();
         if now < silent_since + SILENT_FOR {
             next_check_at = silent_since + SILENT_FOR;
@@ -136,7 +86,7 @@ async fn watch(nodes: Arc<Nodes>, node: Node) {
         }
         next_check_at = now + ASK_EVERY;
         // Without a known term, the client could not tell a new leader from an earlier one.
-        if nodes.term() != UNKNOWN_TERM
+        if nodes.term().is_some()
             && let Some(leader) = ask_another_node_for_leader(&nodes, &node).await
         {
             fail_requests_if_replaced(&nodes, &node, &leader);
@@ -155,7 +105,7 @@ async fn ask_another_node_for_leader(nodes: &Nodes, silent: &Node) -> Option<Get
     // Use the connection for releases, which waiting permit requests cannot fill.
     let mut cluster = ClusterServiceClient::new(other.link(TrafficClass::Control));
     match timeout(ASK_EVERY, cluster.get_leader(request)).await {
-        Ok(Ok(response)) if response.get_ref().term != UNKNOWN_TERM => Some(response.into_inner()),
+        Ok(Ok(response)) if Term::new(response.get_ref().term).is_some() => Some(response.into_inner()),
         _ => {
             *next_to_ask += 1;
             None
@@ -165,10 +115,11 @@ async fn ask_another_node_for_leader(nodes: &Nodes, silent: &Node) -> Option<Get
 
 /// Fails the open requests of the `silent` node if `leader` has replaced it. Their retries go to that leader.
 fn fail_requests_if_replaced(nodes: &Arc<Nodes>, silent: &Node, leader: &GetLeaderResponse) {
-    nodes.note_term(leader.term);
-    let mut state = silent.activity().0.lock();
+    let term = Term::new(leader.term);
+    nodes.note_term(term);
+    let mut state = silent.activity();
     let is_still_silent = state.silent_since.is_some_and(|since| since.elapsed() >= SILENT_FOR);
-    let has_new_leader = leader.term > state.term_before_silence && *leader.address != *silent.address;
+    let has_new_leader = term > state.term_before_silence && *leader.address != *silent.address;
     if !is_still_silent || !has_new_leader {
         return;
     }

@@ -1,15 +1,15 @@
 //! Classifies errors from nodes and from the network, and decides whether to retry and which `Error` to return.
 
-use std::{error, iter, time::Duration};
+use std::{collections::HashMap, error, iter, time::Duration};
 
 use tollgate_proto::v1;
 use tonic::{Code, ConnectError, Status};
-use tonic_types::{FieldViolation, StatusExt};
+use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
 use crate::{
+    duration::from_wire,
     environment::{AUTHORITIES_VARIABLE, NODES_VARIABLE, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE},
     error::{Error, Violation},
-    transport::multiplex::status_of,
 };
 
 /// The error of one try, from a gRPC status or from one entry of a batch or stream response.
@@ -50,6 +50,11 @@ pub(crate) enum RetryVerdict {
 impl TryError {
     /// Classifies a failed call to the node at `address`. The status may come from the node or from the network.
     pub(crate) fn of_node(address: &str, status: Status) -> TryError {
+        TryError::new(Some(address), status)
+    }
+
+    /// Classifies a failed call. `address` appears only in the message of a failure to connect.
+    pub(super) fn new(address: Option<&str>, status: Status) -> TryError {
         let details = status.get_error_details();
         let mut violations = Vec::new();
         if let Some(bad_request) = details.bad_request() {
@@ -69,9 +74,10 @@ impl TryError {
 
         TryError {
             is_unconnected: connect_error.is_some(),
-            message: match connect_error {
-                Some(cause) => format!("cannot connect to {address}: {cause}"),
-                None => status.message().to_owned(),
+            message: match (connect_error, address) {
+                (Some(cause), Some(address)) => format!("cannot connect to {address}: {cause}"),
+                (Some(cause), None) => format!("cannot connect: {cause}"),
+                (None, _) => status.message().to_owned(),
             },
             violations,
             retry_after: details.retry_info().and_then(|retry| retry.retry_delay),
@@ -199,9 +205,20 @@ impl TryError {
 
 impl From<v1::CallError> for TryError {
     fn from(error: v1::CallError) -> TryError {
-        // Pass no address, which is only needed to describe a failed connection.
-        TryError::of_node("", status_of(error))
+        TryError::new(None, status_of(error))
     }
+}
+
+/// Converts the error of one call in a stream or batch to the gRPC status that a unary call would have returned.
+pub(super) fn status_of(error: v1::CallError) -> Status {
+    let mut details = ErrorDetails::with_error_info(&error.reason, "tollgate", HashMap::new());
+    if !error.field.is_empty() {
+        details.add_bad_request_violation(&error.field, &error.message);
+    }
+    if let Some(wait) = error.retry_after {
+        details.set_retry_info(Some(from_wire(wait)));
+    }
+    Status::with_error_details(Code::from_i32(error.code), error.message, details)
 }
 
 /// Copies `status` with another message.

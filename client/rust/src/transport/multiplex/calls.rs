@@ -25,15 +25,14 @@ use tokio::{
     time::Instant,
 };
 use tollgate_proto::v1::{self, stream_answer::Answer, stream_call::Call};
-use tonic::{Code, Response, Status};
-use tonic_types::{ErrorDetails, StatusExt};
+use tonic::{Response, Status};
 
 use crate::{
-    duration::{from_wire, to_wire},
+    duration::to_wire,
     runtimes::yield_to_program,
     transport::{
         stream_ping::{PING_ID, ping},
-        try_error::{RetryVerdict, TryError},
+        try_error::{RetryVerdict, TryError, status_of},
     },
 };
 
@@ -201,9 +200,7 @@ impl Calls {
     /// Fails all calls with the error that kept the stream from opening, which may show that nothing was sent. Does nothing for a
     /// permanent error, because unary calls may still work. `end` then fails the calls, and they are retried individually.
     pub(super) fn fail_unless_permanent(&self, status: &Status) {
-        // The address appears only in the error's message, which is not used here.
-        let no_address = "";
-        if matches!(TryError::of_node(no_address, status.clone()).verdict(), RetryVerdict::Final) {
+        if matches!(TryError::new(None, status.clone()).verdict(), RetryVerdict::Final) {
             return;
         }
         let ended = CallTable { has_ended: true, ..CallTable::default() };
@@ -247,18 +244,6 @@ impl CallTable {
         let cancelled = self.cancelled.drain(..self.cancelled.len().min(MESSAGE_CALLS_MAX)).collect();
         outbox_slot.send(v1::StreamPermitsRequest { calls, cancelled });
     }
-}
-
-/// Converts the error of one call in a stream or batch to the gRPC status that a unary call would have returned.
-pub(in crate::transport) fn status_of(error: v1::CallError) -> Status {
-    let mut details = ErrorDetails::with_error_info(&error.reason, "tollgate", HashMap::new());
-    if !error.field.is_empty() {
-        details.add_bad_request_violation(&error.field, &error.message);
-    }
-    if let Some(wait) = error.retry_after {
-        details.set_retry_info(Some(from_wire(wait)));
-    }
-    Status::with_error_details(Code::from_i32(error.code), error.message, details)
 }
 
 /// Resolves to the answer of a call on a stream. Dropping it before then cancels the call.

@@ -26,9 +26,10 @@ use tokio::{
 use tollgate_proto::v1::{permit_service_client::PermitServiceClient, stream_call::Call};
 use tonic::Request;
 
-pub(super) use self::calls::status_of;
 use self::calls::{CallResult, Calls, Messages};
-use super::{nodes::Node, stream_ping::PingTimer, timeouts::TRY_TIMEOUT, traffic_class::TrafficClass};
+use super::{
+    connections::Connections, stream_ping::PingTimer, timeouts::TRY_TIMEOUT, traffic_class::TrafficClass,
+};
 
 /// A stream is opened once this many unary calls are in flight.
 const CONCURRENT_MIN: usize = 4;
@@ -117,7 +118,7 @@ impl Multiplexer {
     /// The future is small, because every future around it reserves room for it. It holds neither the call nor a gRPC call's state.
     pub(super) fn send<F, S>(
         self: &Arc<Multiplexer>,
-        node: &Node,
+        connections: &Arc<Connections>,
         traffic_class: TrafficClass,
         call: Call,
         timeout: Duration,
@@ -129,8 +130,9 @@ impl Multiplexer {
     {
         // `add` takes the call out of this option only if the stream accepts it.
         let mut unsent = Some(call);
-        if let Some(streamed) =
-            self.get_or_open_stream(node, traffic_class).and_then(|calls| calls.add(&mut unsent, timeout))
+        if let Some(streamed) = self
+            .get_or_open_stream(connections, traffic_class)
+            .and_then(|calls| calls.add(&mut unsent, timeout))
         {
             return Either::Left(streamed);
         }
@@ -143,21 +145,23 @@ impl Multiplexer {
     /// The stream that takes new calls. Starts to open one if there is none and enough calls are in flight.
     fn get_or_open_stream(
         self: &Arc<Multiplexer>,
-        node: &Node,
+        connections: &Arc<Connections>,
         traffic_class: TrafficClass,
     ) -> Option<Arc<Calls>> {
         let mut state = self.state.lock();
         let now = Instant::now();
 
         // Retire a stream that is old, or whose token has been replaced.
-        state.current.take_if(|calls| now - calls.opened_at > STREAM_LIFETIME || calls.token != node.token());
+        state
+            .current
+            .take_if(|calls| now - calls.opened_at > STREAM_LIFETIME || calls.token != connections.token());
         if state.current.is_some() || !self.is_worth_a_stream() || state.is_backing_off(now) {
             return state.current.clone();
         }
 
         // Set the backoff in advance, in case the network blocks streams. A stream that opens clears it.
         state.no_stream_before = Some(now + STREAM_LIFETIME);
-        let (calls, messages) = Calls::new(now, node.token());
+        let (calls, messages) = Calls::new(now, connections.token());
         // If the last stream worked, use the new one before it has opened. `record_opened` sets the flag again.
         if state.last_stream_worked {
             state.last_stream_worked = false;
@@ -168,7 +172,7 @@ impl Multiplexer {
         // Unlock before spawning. A runtime that has shut down drops the stream at once, and `Stream::drop` takes this lock.
         let current = state.current.clone();
         drop(state);
-        tokio::spawn(stream.run(node.clone(), traffic_class, messages));
+        tokio::spawn(stream.run(connections.clone(), traffic_class, messages));
         current
     }
 
@@ -179,21 +183,26 @@ impl Multiplexer {
 }
 
 impl Stream {
-    async fn run(self, node: Node, traffic_class: TrafficClass, messages: Messages) {
+    async fn run(self, connections: Arc<Connections>, traffic_class: TrafficClass, messages: Messages) {
         tokio::select! {
             biased;
             () = self.calls.keep_sending() => {}
-            () = self.receive(node, traffic_class, messages) => {}
+            () = self.receive(connections, traffic_class, messages) => {}
         }
     }
 
     /// Opens the stream, and passes its answers on until it breaks or is idle.
-    async fn receive(&self, node: Node, traffic_class: TrafficClass, mut messages: Messages) {
+    async fn receive(
+        &self,
+        connections: Arc<Connections>,
+        traffic_class: TrafficClass,
+        mut messages: Messages,
+    ) {
         let state = &self.multiplexer.state;
         let calls = &self.calls;
         let mut request = Request::new(stream::poll_fn(move |context| messages.poll_recv(context)));
-        node.add_credentials(&mut request);
-        let mut service = PermitServiceClient::new(node.link(traffic_class));
+        connections.add_credentials(&mut request);
+        let mut service = PermitServiceClient::new(connections.link(traffic_class));
         let opened = match timeout(TRY_TIMEOUT, service.stream_permits(request)).await {
             Ok(Ok(opened)) => opened,
             Ok(Err(status)) => return calls.fail_unless_permanent(&status),
