@@ -77,10 +77,9 @@ async fn run_inline(acquire: Box<Acquire>, transport: impl PermitTransport) -> R
     let background = acquire.client.background();
     let _job_guard = background.track_job();
     let closing = background.closing();
-    let no_mailbox = None;
     tokio::select! {
         biased;
-        decision = acquire_until_usable(no_mailbox, acquire, transport) => decision,
+        decision = acquire_until_usable(None, acquire, transport) => decision,
         () = closing => Err(Error::closed()),
     }
 }

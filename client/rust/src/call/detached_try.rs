@@ -158,7 +158,6 @@ async fn release_on_response<T: Observe, E: Observe>(
     let (outcome, observation) = try_result.classify(&permit);
     if !observation.may_be_in_flight() {
         let ended = FinishedTry { outcome, observation: &observation, call_id, keeps_slots: false };
-        let no_shared_result = None;
-        limiter.finish_try(request, permit, &mut try_result, ended, no_shared_result).await;
+        limiter.finish_try(request, permit, &mut try_result, ended, None).await;
     }
 }

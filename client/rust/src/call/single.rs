@@ -63,9 +63,8 @@ impl Limiter {
         E: Observe,
         F: Future<Output = Result<T, E>>,
     {
-        let no_sharing = None;
         // Boxing keeps the caller's future small and cheap to move, which matters when thousands of calls wait.
-        match Box::pin(self.run(request.into_acquire(&self.client), no_sharing, work)).await? {
+        match Box::pin(self.run(request.into_acquire(&self.client), None, work)).await? {
             CallOutput::Returned(returned) => Ok(returned),
             CallOutput::Shared(_) => {
                 Err(CallError::NoPermit { error: Error::missing_in_response("permit"), tries: 0 })

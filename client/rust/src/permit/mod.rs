@@ -307,12 +307,12 @@ impl Permit {
     }
 
     /// From now on, dropping the permit or closing the client releases the permit as unanswered, because the vendor may continue a
-    /// cancelled call. `call_id` can be empty.
+    /// cancelled call. `call_id` links the slots to the retries of the call.
     #[doc(hidden)]
-    pub fn keep_slots_if_dropped(&self, call_id: String) {
+    pub fn keep_slots_if_dropped(&self, call_id: impl Into<Option<String>>) {
         let mut on_drop = self.grant.on_drop.lock();
         if self.grant.holds_slots && !matches!(*on_drop, OnDrop::Nothing) {
-            *on_drop = OnDrop::KeepSlots { call_id };
+            *on_drop = OnDrop::KeepSlots { call_id: call_id.into().unwrap_or_default() };
         }
     }
 

@@ -14,9 +14,6 @@ use tollgate_presentation::{
 
 use super::{Code, Failure, Output, duration, table::table};
 
-/// The `leader_id` of a cluster whose leader is not known.
-const NO_LEADER: u64 = 0;
-
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Shows the members, their health, and the leader.
@@ -108,10 +105,15 @@ pub async fn run(client: &Client, output: Output, command: Command) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
+/// The id of the leader, if the node that responded knows one.
+pub(crate) fn leader_of(view: &GetClusterResponse) -> Option<u64> {
+    Some(view.leader_id).filter(|id| *id != 0)
+}
+
 fn status_text(view: &GetClusterResponse) -> String {
-    let leader = match view.leader_id {
-        NO_LEADER => "no leader is known".to_owned(),
-        id => format!("node {id} leads"),
+    let leader = match leader_of(view) {
+        None => "no leader is known".to_owned(),
+        Some(id) => format!("node {id} leads"),
     };
     let warnings: String = warnings(view).iter().map(|warning| format!("\n\n{warning}")).collect();
     // The founding tells apart clusters that were created under the same name.
@@ -144,7 +146,7 @@ fn members_table(view: &GetClusterResponse) -> String {
             member.http_address.clone(),
             member.version.clone(),
             log_version_text(member.rules),
-            if member.reachable && view.leader_id == NO_LEADER {
+            if member.reachable && leader_of(view).is_none() {
                 "no leader".to_owned()
             } else {
                 health(member)

@@ -94,8 +94,7 @@ fn unusable_file_error(path: &Path, unusable: &backup::Unusable) -> Failure {
 
 /// Whether the cluster has a template, such as `hubspot/*`. An error counts as no, because the restore has already succeeded.
 async fn has_templates(client: &Client) -> bool {
-    let any_prefix = "";
-    let resources = client.resources().list(any_prefix).await;
+    let resources = client.resources().list("").await;
     resources.is_ok_and(|all| all.iter().any(|resource| resource.instances.is_some()))
 }
 

@@ -174,7 +174,7 @@ impl Archive {
         let Range { start, end } = self.rows[index].cells;
         let mut json = vec![0; (end - start) as usize];
         self.cell_file.read_exact_at(&mut json, start).map_err(temp_file_error)?;
-        serde_json::from_slice(&json).map(ResultCells).map_err(temp_file_error)
+        Ok(ResultCells(serde_json::from_slice(&json).map_err(temp_file_error)?))
     }
 
     fn store_cells(&mut self, sheet: &Sheet, row: &Row) -> Result<Range<u64>> {

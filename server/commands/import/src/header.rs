@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io::Read};
 use csv::StringRecord;
 
 use crate::{
-    COLUMNS_MAX, Encoding, Result, TEMP_FILE_ERROR,
+    COLUMNS_MAX, Encoding, ReadError, Result,
     table::{Dialect, Records, check_quotes, count_filled_cells},
     temp_file_error,
     text::Text,
@@ -62,11 +62,8 @@ struct Fit {
     width: usize,
 }
 
-/// The worst fit: the separator does not split the sample.
-const NO_FIT: Fit = Fit { rows: 0, width: 0 };
-
 impl Layout {
-    pub fn find(text: &Text, hints: &ParseHints) -> Result<Layout> {
+    pub fn find(text: &Text, hints: &ParseHints) -> Result<Layout, ReadError> {
         let dialect = find_dialect(text, hints)?;
         let mut rows = sample(Records::new(text, dialect)?, hints)?;
         if rows.is_empty() {
@@ -74,20 +71,20 @@ impl Layout {
             for record in Records::new(text, dialect)? {
                 record?;
             }
-            return Err("the file has no rows".to_owned());
+            return Err(ReadError::Invalid("the file has no rows".to_owned()));
         }
 
         let title_rows = if hints.header_row.is_some() { 0 } else { count_titles(&rows) };
         let SampleRow { number: header_row, cells: header } = rows.swap_remove(title_rows);
         if header.len() > COLUMNS_MAX {
-            return Err(format!("row {header_row} has more than {COLUMNS_MAX} columns"));
+            return Err(ReadError::Invalid(format!("row {header_row} has more than {COLUMNS_MAX} columns")));
         }
         if hints.header_row.is_none()
             && let Some(cell) = header.iter().find(|cell| is_email(cell))
         {
-            return Err(format!(
+            return Err(ReadError::Invalid(format!(
                 "row {header_row} has `{cell}`, so it seems to be data; add a row with the names of the columns above it"
-            ));
+            )));
         }
 
         check_quotes(text, dialect, header_row)?;
@@ -95,14 +92,14 @@ impl Layout {
         Ok(Layout { dialect, header_row, header, has_title: title_rows > 0, cells_max })
     }
 
-    pub fn records<'t>(&self, text: &'t Text) -> Result<Records<'t>> {
+    pub fn records<'t>(&self, text: &'t Text) -> Result<Records<'t>, ReadError> {
         Records::new(text, self.dialect)
     }
 }
 
 /// The maximum number of cells that a row may have, which is normally the header's width. If there are several data rows and
 /// all are wider than the header, the file pads its rows, and the shortest row sets the maximum.
-fn cells_max(mut records: Records<'_>, header_row: u64, header: &StringRecord) -> Result<usize> {
+fn cells_max(mut records: Records<'_>, header_row: u64, header: &StringRecord) -> Result<usize, ReadError> {
     let mut shortest = usize::MAX;
     let mut rows = 0;
 
@@ -120,7 +117,7 @@ fn cells_max(mut records: Records<'_>, header_row: u64, header: &StringRecord) -
 }
 
 /// Takes the separator from the user, or else from a `sep=` line, or else guesses it.
-fn find_dialect(text: &Text, hints: &ParseHints) -> Result<Dialect> {
+fn find_dialect(text: &Text, hints: &ParseHints) -> Result<Dialect, ReadError> {
     match (hints.separator, read_sep_line(text)?) {
         (Some(separator), Some(stated)) => Ok(Dialect { separator, ..stated }),
         (Some(separator), None) => Ok(Dialect { separator, sep_line_bytes: 0 }),
@@ -130,7 +127,7 @@ fn find_dialect(text: &Text, hints: &ParseHints) -> Result<Dialect> {
 }
 
 /// The dialect that a first line such as `sep=;` states.
-fn read_sep_line(text: &Text) -> Result<Option<Dialect>> {
+fn read_sep_line(text: &Text) -> Result<Option<Dialect>, ReadError> {
     let mut start = Vec::new();
     text.reader().take(256).read_to_end(&mut start).map_err(temp_file_error)?;
     let Some(line) = start.split_inclusive(|byte| *byte == b'\n').next() else { return Ok(None) };
@@ -146,7 +143,7 @@ fn read_sep_line(text: &Text) -> Result<Option<Dialect>> {
 }
 
 /// The first rows with values, up to the first invalid row.
-fn sample(mut records: Records<'_>, hints: &ParseHints) -> Result<Vec<SampleRow>> {
+fn sample(mut records: Records<'_>, hints: &ParseHints) -> Result<Vec<SampleRow>, ReadError> {
     let first = hints.header_row.unwrap_or(0);
     let mut rows = Vec::new();
     while rows.len() < SAMPLE_ROWS {
@@ -159,17 +156,17 @@ fn sample(mut records: Records<'_>, hints: &ParseHints) -> Result<Vec<SampleRow>
 }
 
 /// Returns `None` at the end of the file or at an invalid row. Fails only if the file cannot be read.
-fn next_valid_record(records: &mut Records<'_>) -> Result<Option<(u64, StringRecord)>> {
+fn next_valid_record(records: &mut Records<'_>) -> Result<Option<(u64, StringRecord)>, ReadError> {
     match records.next().transpose() {
         // The separator may be wrong. If it is right, the invalid row is reported when the rows are read.
-        Err(problem) if !problem.starts_with(TEMP_FILE_ERROR) => Ok(None),
+        Err(ReadError::Invalid(_)) => Ok(None),
         record => record,
     }
 }
 
-fn guess_separator(text: &Text, hints: &ParseHints) -> Result<u8> {
+fn guess_separator(text: &Text, hints: &ParseHints) -> Result<u8, ReadError> {
     let mut best = b',';
-    let mut best_fit = NO_FIT;
+    let mut best_fit = None;
     for separator in SEPARATORS {
         let dialect = Dialect { separator, sep_line_bytes: 0 };
         let fit = score_separator(&sample(Records::new(text, dialect)?, hints)?);
@@ -181,27 +178,25 @@ fn guess_separator(text: &Text, hints: &ParseHints) -> Result<u8> {
     Ok(best)
 }
 
-/// Scores a separator by the most common number of cells in the rows that it produces.
-fn score_separator(rows: &[SampleRow]) -> Fit {
+/// Scores a separator by the most common number of cells in the rows that it produces. `None` if it does not split them.
+fn score_separator(rows: &[SampleRow]) -> Option<Fit> {
     let mut rows_by_width = BTreeMap::<usize, usize>::new();
     for row in rows {
         *rows_by_width.entry(row.cells.len()).or_default() += 1;
     }
-    let Some(usual) = rows_by_width.into_iter().map(|(width, rows)| Fit { rows, width }).max() else {
-        return NO_FIT;
-    };
+    let usual = rows_by_width.into_iter().map(|(width, rows)| Fit { rows, width }).max()?;
 
     let first_width = rows[0].cells.len();
     if usual.width > 1 {
         // `Company` above `Acme, Inc` and `Beta, Ltd` is one column, although a comma splits most rows. The first row is a title
         // instead if a row that looks like a header follows it.
         let is_single_column = first_width == 1 && count_titles(rows) == 0;
-        if is_single_column { NO_FIT } else { usual }
+        if is_single_column { None } else { Some(usual) }
     } else if first_width > 1 {
         // Most rows have one cell, but the header is split. The rows may omit their trailing empty cells.
-        Fit { rows: 1, width: first_width }
+        Some(Fit { rows: 1, width: first_width })
     } else {
-        NO_FIT
+        None
     }
 }
 

@@ -9,7 +9,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::{
-    ROW_BYTES_MAX, Result,
+    ROW_BYTES_MAX, ReadError, Result,
     row::Cell,
     temp_file_error,
     text::{Reader, Text},
@@ -19,7 +19,7 @@ use crate::{
 pub struct Object(pub Vec<(String, Cell)>);
 
 /// The objects with the numbers of their lines. Ends after the first error, because a read error could repeat forever.
-pub fn objects(text: &Text) -> impl Iterator<Item = Result<(u64, Object)>> {
+pub fn objects(text: &Text) -> impl Iterator<Item = Result<(u64, Object), ReadError>> {
     let mut lines = Lines { reader: BufReader::new(text.reader()), line: Vec::new(), number: 0 };
     let mut has_failed = false;
     std::iter::from_fn(move || {
@@ -41,7 +41,7 @@ struct Lines<'t> {
 
 impl Lines<'_> {
     /// Parses the next line that is not empty.
-    fn next_object(&mut self) -> Result<Option<(u64, Object)>> {
+    fn next_object(&mut self) -> Result<Option<(u64, Object)>, ReadError> {
         loop {
             self.line.clear();
             self.number += 1;
@@ -51,7 +51,11 @@ impl Lines<'_> {
             }
             // Every line of a `Text` ends with a newline, so this line was cut off at `ROW_BYTES_MAX`.
             if !self.line.ends_with(b"\n") {
-                return Err(format!("line {} has more than {} MiB", self.number, ROW_BYTES_MAX >> 20));
+                return Err(ReadError::Invalid(format!(
+                    "line {} has more than {} MiB",
+                    self.number,
+                    ROW_BYTES_MAX >> 20
+                )));
             }
 
             let json = self.line.trim_ascii_end();
@@ -63,12 +67,12 @@ impl Lines<'_> {
     }
 }
 
-fn invalid(line: u64, error: &serde_json::Error) -> String {
+fn invalid(line: u64, error: &serde_json::Error) -> ReadError {
     // Each line is parsed alone, so the line number from serde is always 1.
     let problem = error.to_string().replace(" at line 1 column ", " at column ");
-    format!(
+    ReadError::Invalid(format!(
         "line {line} is not one JSON object: {problem}; `jq -c` writes JSON Lines, and `jq -c '.[]'` does so for a list"
-    )
+    ))
 }
 
 impl<'de> Deserialize<'de> for Object {

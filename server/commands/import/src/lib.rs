@@ -15,6 +15,7 @@
 mod archive;
 mod body_fields;
 mod encoding;
+mod error;
 mod formula;
 mod header;
 mod json_lines;
@@ -35,9 +36,11 @@ mod tests;
 mod text;
 mod url;
 
+use self::error::temp_file_error;
 pub use self::{
     archive::{Archive, ArchivedRow},
     encoding::Encoding,
+    error::ReadError,
     header::ParseHints,
     listed_result::{ListedResult, ListedResults, ListedState, RunLabel},
     mapping::Mapping,
@@ -51,7 +54,7 @@ pub use self::{
 };
 
 /// The result of a step. The error is a message for the user.
-pub type Result<T> = std::result::Result<T, String>;
+pub type Result<T, E = String> = std::result::Result<T, E>;
 
 /// The names of the columns that the results add begin with this.
 const RESULT_COLUMN_PREFIX: &str = "tollgate_";
@@ -61,10 +64,3 @@ const ROW_BYTES_MAX: u64 = 1 << 20;
 
 /// The most columns, or different fields of JSON Lines.
 const COLUMNS_MAX: usize = 5_000;
-
-/// The start of every error that concerns the temporary copy of the file, and not its content.
-const TEMP_FILE_ERROR: &str = "cannot use a temporary file (TMPDIR)";
-
-fn temp_file_error(error: impl std::fmt::Display) -> String {
-    format!("{TEMP_FILE_ERROR}: {error}")
-}

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 use crate::{
-    ColumnType, IdentifiedBy, KeyGenerator, Options, Request, Result, Row, Sheet, TEMP_FILE_ERROR,
+    ColumnType, IdentifiedBy, KeyGenerator, Options, ReadError, Request, Result, Row, Sheet,
     body_fields::{field_names, find_field},
     request::{Order, hash},
     row::Cell,
@@ -151,9 +151,9 @@ impl<'s> Mapping<'s> {
     ) -> Result<impl Iterator<Item = Result<Option<(Request, String)>>>> {
         Ok(self.sheet.rows()?.map(move |row| match row {
             Ok(row) => Ok(self.request_and_key(&row, &mut keys)),
-            Err(problem) if problem.starts_with(TEMP_FILE_ERROR) => Err(problem),
+            Err(error @ ReadError::TempFile(_)) => Err(error.into()),
             // A valid row can be malformed in the encoding that 0.5.0 assumed.
-            Err(_) => Ok(None),
+            Err(ReadError::Invalid(_)) => Ok(None),
         }))
     }
 

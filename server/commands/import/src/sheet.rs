@@ -12,7 +12,7 @@ use std::{
 use csv::StringRecord;
 
 use crate::{
-    COLUMNS_MAX, RESULT_COLUMN_PREFIX, Result, Row, TEMP_FILE_ERROR, formula,
+    COLUMNS_MAX, RESULT_COLUMN_PREFIX, ReadError, Result, Row, formula,
     header::{Layout, ParseHints},
     json_lines::{self, Object},
     row::Cell,
@@ -60,17 +60,17 @@ impl Sheet {
     }
 
     /// Reads the columns of the text as version 0.5.0 decoded it. Returns `None` if the header is invalid in that decoding.
-    fn from_text_of_0_5(text: Text, hints: &ParseHints) -> Result<Option<Sheet>> {
+    fn from_text_of_0_5(text: Text, hints: &ParseHints) -> Result<Option<Sheet>, ReadError> {
         match Sheet::from_text(text, hints) {
             Ok(sheet) => Ok(Some(sheet)),
             // Ignoring an I/O error would hide the rows that 0.5.0 has sent, and the import could send them again.
-            Err(problem) if problem.starts_with(TEMP_FILE_ERROR) => Err(problem),
+            Err(error @ ReadError::TempFile(_)) => Err(error),
             // Version 0.5.0 rejected the file too, so it has sent none of its rows.
-            Err(_) => Ok(None),
+            Err(ReadError::Invalid(_)) => Ok(None),
         }
     }
 
-    fn from_text(text: Text, hints: &ParseHints) -> Result<Sheet> {
+    fn from_text(text: Text, hints: &ParseHints) -> Result<Sheet, ReadError> {
         let mut sheet = Sheet {
             text,
             layout: None,
@@ -85,13 +85,13 @@ impl Sheet {
         if hints.separator.is_none() && looks_like_json(&start) {
             sheet.read_json_columns()?;
         } else {
-            sheet.read_header(Layout::find(&sheet.text, hints)?, hints)?;
+            sheet.read_header(Layout::find(&sheet.text, hints)?, hints).map_err(ReadError::Invalid)?;
         }
         Ok(sheet)
     }
 
     /// The rows that have data.
-    pub fn rows(&self) -> Result<Box<dyn Iterator<Item = Result<Row>> + '_>> {
+    pub fn rows(&self) -> Result<Box<dyn Iterator<Item = Result<Row, ReadError>> + '_>> {
         let Some(layout) = &self.layout else {
             let rows = json_lines::objects(&self.text)
                 .map(|object| object.map(|(number, fields)| self.row_of_object(number, fields)));
@@ -100,7 +100,9 @@ impl Sheet {
         let rows = layout.records(&self.text)?.filter_map(|record| match record {
             // Skip the header, any title above it, and blank rows.
             Ok((number, cells)) if number <= layout.header_row || count_filled_cells(&cells) == 0 => None,
-            Ok((number, cells)) => Some(self.row_of_record(layout, number, &cells)),
+            Ok((number, cells)) => {
+                Some(self.row_of_record(layout, number, &cells).map_err(ReadError::Invalid))
+            }
             Err(error) => Some(Err(error)),
         });
         Ok(Box::new(rows))
@@ -231,13 +233,13 @@ impl Sheet {
     }
 
     /// Makes a column of each field that any object of JSON Lines has.
-    fn read_json_columns(&mut self) -> Result<()> {
+    fn read_json_columns(&mut self) -> Result<(), ReadError> {
         for object in json_lines::objects(&self.text) {
             let (number, Object(fields)) = object?;
             let mut seen = HashSet::new();
             for (name, _) in &fields {
                 if !seen.insert(name) {
-                    return Err(format!("line {number} has the field `{name}` twice"));
+                    return Err(ReadError::Invalid(format!("line {number} has the field `{name}` twice")));
                 }
                 if !self.by_name.contains_key(name) {
                     self.by_name.insert(name.clone(), self.columns.len());
@@ -245,9 +247,9 @@ impl Sheet {
                 }
             }
             if self.columns.len() > COLUMNS_MAX {
-                return Err(format!(
+                return Err(ReadError::Invalid(format!(
                     "up to line {number}, the objects have more than {COLUMNS_MAX} different fields"
-                ));
+                )));
             }
         }
         Ok(())
@@ -345,7 +347,7 @@ mod tests {
         let mut unreadable = Text::read("a,b\n1,2\n".as_bytes(), None).unwrap();
         unreadable.make_unreadable();
         let result = Sheet::from_text_of_0_5(unreadable, &ParseHints::default());
-        assert!(result.is_err_and(|problem| problem.starts_with(TEMP_FILE_ERROR)));
+        assert!(matches!(result, Err(ReadError::TempFile(_))));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::io::{BufReader, Chain, Read, Take};
 use csv::StringRecord;
 
 use crate::{
-    ROW_BYTES_MAX, Result, temp_file_error,
+    ROW_BYTES_MAX, ReadError, Result, temp_file_error,
     text::{Reader, Text},
 };
 
@@ -29,7 +29,7 @@ pub struct Records<'t> {
 
 impl<'t> Records<'t> {
     /// Starts after any `sep=` line, which spreadsheets do not show.
-    pub fn new(text: &'t Text, dialect: Dialect) -> Result<Records<'t>> {
+    pub fn new(text: &'t Text, dialect: Dialect) -> Result<Records<'t>, ReadError> {
         let mut text = text.reader();
         text.read_exact(&mut vec![0; dialect.sep_line_bytes]).map_err(temp_file_error)?;
         let mut builder = csv::ReaderBuilder::new();
@@ -41,7 +41,7 @@ impl<'t> Records<'t> {
         Ok(Records { reader: builder.from_reader(text.chain(END_MARKER.as_bytes()).take(0)), row_number: 0 })
     }
 
-    fn read(&mut self) -> Result<Option<(u64, StringRecord)>> {
+    fn read(&mut self) -> Result<Option<(u64, StringRecord)>, ReadError> {
         let mut record = StringRecord::new();
         let first_line = self.reader.position().line();
         self.reader.get_mut().set_limit(ROW_BYTES_MAX);
@@ -54,10 +54,10 @@ impl<'t> Records<'t> {
         let number = self.row_number;
         let is_too_long = self.reader.get_ref().limit() == 0;
         if is_too_long {
-            return Err(format!(
+            return Err(ReadError::Invalid(format!(
                 "row {number} has more than {} MiB; a quote may not be closed",
                 ROW_BYTES_MAX >> 20
-            ));
+            )));
         }
         let has_record = read.map_err(temp_file_error)?;
         if !has_record {
@@ -67,7 +67,7 @@ impl<'t> Records<'t> {
             // The end marker is a row of its own, so all quotes were closed.
             Some("\0") => Ok(None),
             Some(last) if last.ends_with(END_MARKER) => {
-                Err(format!("row {number} opens a quote that is never closed"))
+                Err(ReadError::Invalid(format!("row {number} opens a quote that is never closed")))
             }
             _ => Ok(Some((number, record))),
         }
@@ -75,7 +75,7 @@ impl<'t> Records<'t> {
 }
 
 impl Iterator for Records<'_> {
-    type Item = Result<(u64, StringRecord)>;
+    type Item = Result<(u64, StringRecord), ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.read().transpose()
@@ -89,7 +89,7 @@ pub fn count_filled_cells(record: &StringRecord) -> usize {
 
 /// Refuses text after a closing quote, from row `first_row` on, as in `"Bob" Smith`. The CSV reader would silently drop the
 /// quotes, or join the rows between two stray ones.
-pub fn check_quotes(text: &Text, dialect: Dialect, first_row: u64) -> Result<()> {
+pub fn check_quotes(text: &Text, dialect: Dialect, first_row: u64) -> Result<(), ReadError> {
     enum InCell {
         Start,
         Plain,
@@ -112,9 +112,9 @@ pub fn check_quotes(text: &Text, dialect: Dialect, first_row: u64) -> Result<()>
             (_, byte) if byte == dialect.separator => InCell::Start,
             (InCell::Closed | InCell::Padding, b' ') => InCell::Padding,
             (InCell::Closed | InCell::Padding, _) if row >= first_row => {
-                return Err(format!(
+                return Err(ReadError::Invalid(format!(
                     "row {row} has text after a closing quote; put the whole cell in quotes, and double those inside it"
-                ));
+                )));
             }
             _ => InCell::Plain,
         };

@@ -25,7 +25,10 @@ fn options(method: &str, target: &str) -> Options {
 fn build_requests(bytes: &[u8], options: Options) -> Result<Vec<Request>> {
     let sheet = read_sheet(bytes)?;
     let mapping = Mapping::new(&sheet, options)?;
-    sheet.rows()?.filter_map(|row| row.and_then(|row| mapping.request(&row)).transpose()).collect()
+    sheet
+        .rows()?
+        .filter_map(|row| row.map_err(String::from).and_then(|row| mapping.request(&row)).transpose())
+        .collect()
 }
 
 fn request_bodies(bytes: &[u8]) -> Result<Vec<String>> {

@@ -44,10 +44,8 @@ impl BatchPlan {
         let batch = batch_hash(call, &item.path, key);
 
         // `rule.into` describes the vendor's batch endpoint, whose route gives the cost.
-        let no_query = "";
-        let route = call
-            .upstream
-            .route(&params.definition, |routes| routes.find(&rule.into.method, &item.path, no_query));
+        let route =
+            call.upstream.route(&params.definition, |routes| routes.find(&rule.into.method, &item.path, ""));
         let calls_per_batch = rule.into.most;
         Some(BatchPlan {
             demand: Demand::of_batch(&route, &params.definition, calls_per_batch),
@@ -62,8 +60,7 @@ fn is_charged_as_in_preset(call: &Call) -> bool {
     let head = &call.head;
     let params = &call.params;
     let Some(preset) = &params.preset else { return false };
-    let no_query = "";
-    let preset_route = preset.routes.find(&head.method, head.target.path(), no_query);
+    let preset_route = preset.routes.find(&head.method, head.target.path(), "");
     preset_route.operation.unwrap_or_default() == params.labels.operation
         && preset_route.settings.cost == params.route.cost
         && preset_route.settings.amount == params.route.amount

@@ -49,11 +49,13 @@ impl CompetingLines {
 
     /// Estimates what other lines send while the line `id` sends `requests` requests. A line with a higher priority sends its
     /// whole backlog first. A line with equal priority takes turns with this line, so it sends at most `requests`.
-    pub fn load_during(&self, id: LineId, labels: &LineLabels, requests: u64) -> CompetingLoad {
+    /// `id` is `None` for calls that are not stored yet.
+    pub fn load_during(&self, id: Option<LineId>, labels: &LineLabels, requests: u64) -> CompetingLoad {
         let own_rank = rank(labels);
         let mut others = CompetingLoad::default();
         let competitors = self.0.get(&labels.resource).into_iter().flatten();
-        for competitor in competitors.filter(|competitor| competitor.id != id && competitor.rank <= own_rank)
+        for competitor in
+            competitors.filter(|competitor| Some(competitor.id) != id && competitor.rank <= own_rank)
         {
             let has_higher_priority = competitor.rank < own_rank;
             others.requests +=

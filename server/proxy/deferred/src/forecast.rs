@@ -93,10 +93,8 @@ impl Deferred {
     ) -> Estimate {
         let demand = Demand::from_text(&call.demand);
         let consumer = demand.consumer.as_ref().unwrap_or(&call.labels.consumer);
-        // The import has no line yet, so use an id that no line has.
-        let no_line = 0;
         let competing_requests =
-            self.snapshot.lock().competitors.load_during(no_line, &call.labels, requests).requests;
+            self.snapshot.lock().competitors.load_during(None, &call.labels, requests).requests;
         let uses = quota_uses(definition, &demand, consumer, requests, usage);
 
         let last_request = QueuedRequest {
@@ -137,7 +135,7 @@ impl Deferred {
         let requests_ahead = calls_ahead / batch_size;
         let unfinished_calls = line.counts.open();
         let own_requests = unfinished_calls.div_ceil(batch_size);
-        let others = competitors.load_during(line.id, &line.labels, requests_ahead);
+        let others = competitors.load_during(Some(line.id), &line.labels, requests_ahead);
         let next_permit_in = Duration::from_millis((line.next_permit_at - self.store.now()).max(0) as u64);
         let usage = self.usage_of(&line.labels.resource);
 
@@ -154,7 +152,7 @@ impl Deferred {
         let by_pace = time_by_pace(line, requests_ahead, batch_size, others).unwrap_or(Duration::ZERO);
 
         let all_requests =
-            own_requests + competitors.load_during(line.id, &line.labels, own_requests).requests;
+            own_requests + competitors.load_during(Some(line.id), &line.labels, own_requests).requests;
         let warning = self
             .blocker_warning(line)
             .or_else(|| quota_warning(definition?, &demand, consumer, all_requests))

@@ -25,9 +25,6 @@ use crate::{
 /// The size of a call's rows and index entries, apart from its encrypted parts.
 const OVERHEAD_BYTES: usize = 300;
 
-/// The `chain` of a call that may be sent in any order.
-const NO_CHAIN: i64 = 0;
-
 /// The maximum number of a family's lines that have unfinished calls. Calls of further partitions share one *overflow line*.
 const BUSY_LINES_MAX: i64 = 64;
 /// The same maximum for all lines of a family, including those that have only finished calls.
@@ -55,7 +52,7 @@ pub(crate) struct SealedCall {
     demand: String,
     /// The random part of the call's id.
     nonce: i64,
-    chain: i64,
+    chain: Option<i64>,
     inherited_chain: Option<i64>,
     /// The hashes of the idempotency key, the request and the credential, by which a repeated call is recognised.
     identity: Identity,
@@ -66,7 +63,7 @@ pub(crate) struct SealedCall {
     /// Whether the call overwrites earlier writes of its chain, and so must not be retried after a later write.
     overwrites: bool,
     /// A hash that is equal for calls that may be merged into one request.
-    batch: i64,
+    batch: Option<i64>,
     /// A hash of the callback URL's path.
     webhook: i64,
     is_repeatable: bool,
@@ -98,9 +95,9 @@ impl Store {
         SealedCall {
             identity: Identity::of(&call, &key),
             own_line: key.hash(&[&family.to_le_bytes(), &call.partition.to_le_bytes()]),
-            chain: call.chain.unwrap_or(NO_CHAIN),
+            chain: call.chain.and_then(non_zero),
             inherited_chain: call.inherited_chain,
-            batch: call.batch.unwrap_or(0),
+            batch: call.batch,
             receiver: callback_server.map_or(0, |server| key.hash(&[server.as_bytes()])),
             webhook: callback_server.map_or(0, |_| key.hash(&[call.callback_path.as_bytes()])),
             head: key.seal_value(nonce, Part::Head, &call.head),
@@ -242,11 +239,8 @@ impl PendingInserts {
             PendingInserts::read_lines_left(database, without_line.map(|call| call.family).collect())?;
         let keys = CallsByKey::read(database, calls.iter().map(|call| call.identity))?;
 
-        let chains: BTreeSet<_> = calls
-            .iter()
-            .flat_map(|call| call.inherited_chain.into_iter().chain([call.chain]))
-            .filter(|chain| *chain != NO_CHAIN)
-            .collect();
+        let chains: BTreeSet<_> =
+            calls.iter().flat_map(|call| [call.inherited_chain, call.chain]).flatten().collect();
         let chain_heads = first_calls(database, chains.into_iter())?;
         Ok(PendingInserts {
             keys,
@@ -254,7 +248,10 @@ impl PendingInserts {
             taken_keys: Vec::new(),
             lines_left_by_family,
             accepted_by_line,
-            first_line_by_chain: chain_heads.iter().map(|first| (first.chain, first.line)).collect(),
+            first_line_by_chain: chain_heads
+                .iter()
+                .filter_map(|first| Some((first.chain?, first.line)))
+                .collect(),
             last_seq: database.query_one("SELECT last_seq FROM tollgate_store", values![])?.integer(),
             usage: Usage::read(database)?,
             calls: Vec::new(),
@@ -292,7 +289,7 @@ impl PendingInserts {
         let mut failed_call_to_erase = None;
         let mut taken_key = None;
         match self.keys.find(call.identity) {
-            Some(earlier) if call.takes_key_from == Some(earlier.id) => taken_key = Some(call.identity.key),
+            Some(earlier) if call.takes_key_from == Some(earlier.id) => taken_key = call.identity.key,
             Some(earlier) if call.replaces_failed && earlier.state == State::Failed => {
                 failed_call_to_erase = Some(earlier.id)
             }
@@ -312,8 +309,8 @@ impl PendingInserts {
 
     fn add(&mut self, mut call: SealedCall, change: &mut Change<'_>) -> Result<Placement> {
         let is_open = |chain: &i64| self.first_line_by_chain.contains_key(chain);
-        if !is_open(&call.chain) {
-            call.chain = call.inherited_chain.filter(is_open).unwrap_or(call.chain);
+        if !call.chain.as_ref().is_some_and(is_open) {
+            call.chain = call.inherited_chain.filter(is_open).or(call.chain);
         }
         self.last_seq += 1;
         let id = CallId { seq: self.last_seq, nonce: call.nonce };
@@ -326,7 +323,7 @@ impl PendingInserts {
             state: State::Waiting,
             consumer: call.labels.consumer.clone(),
             line,
-            chain: non_zero(call.chain),
+            chain: call.chain,
             is_superseded: false,
             is_erased: false,
             difference: None,
@@ -334,9 +331,9 @@ impl PendingInserts {
         self.keys.add(call.identity, stored);
 
         // The call is blocked unless it is the first of its chain.
-        let blocker = self.first_line_by_chain.get(&call.chain).copied();
-        if call.chain != NO_CHAIN {
-            self.first_line_by_chain.entry(call.chain).or_insert(line);
+        let blocker = call.chain.and_then(|chain| self.first_line_by_chain.get(&chain).copied());
+        if let Some(chain) = call.chain {
+            self.first_line_by_chain.entry(chain).or_insert(line);
         }
         let state = if blocker.is_some() { State::Blocked } else { State::Waiting };
         let callback = if call.receiver == 0 { CallbackState::None } else { CallbackState::Pending };
@@ -347,7 +344,7 @@ impl PendingInserts {
             line,
             place,
             call.chain,
-            if call.identity.key == 0 { placeholder_key(id, call.chain) } else { call.identity.key },
+            call.identity.key.or(placeholder_key(id, call.chain)),
             call.identity.request,
             i64::from(call.is_repeatable),
             change.now,

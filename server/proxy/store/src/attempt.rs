@@ -20,7 +20,7 @@ use crate::{
     change::FinalState,
     cipher::Part,
     damage, millis,
-    sql::{Row, non_zero},
+    sql::Row,
     step::{Action, Step, StepResult},
 };
 
@@ -104,7 +104,7 @@ impl Store {
             last_ended: call.attempt,
             tries: call.tries as u32,
             is_repeatable: call.is_repeatable,
-            batch: non_zero(call.batch),
+            batch: call.batch,
             may_have_been_performed: call.may_have_written(),
             loaded: call,
             has_successor,
@@ -153,7 +153,7 @@ impl Attempt {
     /// Whether [`batch`](Attempt::batch) has changed since the call was loaded.
     pub fn has_new_batch(&self) -> bool {
         // The row stores `None` as 0.
-        self.batch.unwrap_or(0) != self.loaded.batch
+        self.batch != self.loaded.batch
     }
 
     /// Whether [`begin`](Attempt::begin) may have succeeded, so that the call must be put back or finished.

@@ -5,7 +5,7 @@
 
 use crate::{
     CallId, CallbackState, LineId, Millis, Result, State,
-    sql::{Database, Row, values},
+    sql::{Database, Row, non_zero, values},
 };
 
 /// Selects the columns of [`CallRow`], and any others, followed by the rest of the query.
@@ -27,8 +27,8 @@ pub struct CallRow {
     pub line: LineId,
     /// How many calls the line had accepted before this call.
     pub place: i64,
-    /// The hash that identifies the call's chain, or 0 if the call is unordered.
-    pub chain: i64,
+    /// The hash that identifies the call's chain. `None` if the call is unordered.
+    pub chain: Option<i64>,
     /// Whether the call may be sent again if its outcome is unknown.
     pub is_repeatable: bool,
     pub accepted_at: Millis,
@@ -40,7 +40,7 @@ pub struct CallRow {
     /// Whether an attempt may have taken effect although it has not succeeded, such as one that got 504 or is in flight.
     pub has_uncertain_attempt: bool,
     /// The random id of the task that is making the attempt.
-    pub task: i64,
+    pub task: Option<i64>,
     /// The failed attempts that count towards the retry limit.
     pub tries: i64,
     /// When the call finished, or 0 if it is unfinished.
@@ -48,11 +48,11 @@ pub struct CallRow {
     /// When the finished call may be erased, or 0 if it is unfinished.
     pub expires_at: Millis,
     pub result_bytes: i64,
-    /// When the next delivery of the result is due, or 0 if none is.
-    pub callback_at: Millis,
+    /// When the next delivery of the result is due.
+    pub callback_at: Option<Millis>,
     pub callback_tries: i64,
-    /// A hash that is equal for calls that may be merged into one request, or 0.
-    pub batch: i64,
+    /// A hash that is equal for calls that may be merged into one request.
+    pub batch: Option<i64>,
 }
 
 /// A call's [`State`], with the facts that only that state has.
@@ -114,20 +114,20 @@ impl CallRow {
             has_uncertain_attempt: sender != 0,
             line: row.integer(),
             place: row.integer(),
-            chain: row.integer(),
+            chain: non_zero(row.integer()),
             is_repeatable: row.integer() != 0,
             accepted_at: row.integer(),
             request_bytes: row.integer(),
             callback: CallbackState::read(row, id),
             attempt: row.integer(),
-            task: row.integer(),
+            task: non_zero(row.integer()),
             tries: row.integer(),
             finished_at: row.integer(),
             expires_at: row.integer(),
             result_bytes: row.integer(),
-            callback_at: row.integer(),
+            callback_at: non_zero(row.integer()),
             callback_tries: row.integer(),
-            batch: row.integer(),
+            batch: non_zero(row.integer()),
         }
     }
 
@@ -191,7 +191,7 @@ pub fn first_calls(database: &mut dyn Database, chains: impl Iterator<Item = i64
     Ok(found.into_iter().flatten().map(|mut row| CallRow::read(&mut row)).collect())
 }
 
-/// The key of a write that has no idempotency key: the random part of its id, which no caller will use. 0 outside a chain.
-pub fn placeholder_key(id: CallId, chain: i64) -> i64 {
-    if chain == 0 { 0 } else { id.nonce }
+/// The key of a write that has no idempotency key: the random part of its id, which no caller will use. `None` outside a chain.
+pub fn placeholder_key(id: CallId, chain: Option<i64>) -> Option<i64> {
+    chain.map(|_| id.nonce)
 }

@@ -6,9 +6,6 @@ use std::time::Duration;
 
 use crate::{CallId, CallbackState, Result, Store, call_row::CallRow, change::Change, millis, sql::values};
 
-/// The `callback_at` of a call that needs no further delivery.
-const NEVER_DUE: i64 = 0;
-
 /// A callback that this proxy has claimed.
 #[derive(Clone, Copy, Debug)]
 pub struct Callback {
@@ -71,9 +68,9 @@ impl Store {
     pub async fn record_delivery(&self, callback: Callback, delivery: Delivery) -> Result<()> {
         let record = move |change: &mut Change<'_>| {
             let (state, next_at) = match delivery {
-                Delivery::Delivered => (CallbackState::Delivered, NEVER_DUE),
-                Delivery::RetryIn(delay) => (CallbackState::Pending, change.now + millis(delay)),
-                Delivery::Abandoned => (CallbackState::Failed, NEVER_DUE),
+                Delivery::Delivered => (CallbackState::Delivered, None),
+                Delivery::RetryIn(delay) => (CallbackState::Pending, Some(change.now + millis(delay))),
+                Delivery::Abandoned => (CallbackState::Failed, None),
             };
             // Update only a callback that is still pending (`callback = 1`) for the same result (`finished_at`).
             change.database.execute(
@@ -112,12 +109,12 @@ fn claim(change: &mut Change<'_>, due: Vec<DueCallback>, lease: Duration) -> Res
     for DueCallback { id, webhook } in due {
         let Some(call) = calls.iter().find(|call| call.id == id) else { continue };
         // Another proxy may have claimed or delivered the callback since it was read.
-        let is_still_due = call.callback_at > NEVER_DUE && call.callback_at <= change.now;
+        let is_still_due = call.callback_at.is_some_and(|due_at| due_at <= change.now);
         if !is_still_due {
             continue;
         }
         let leased = CallRow {
-            callback_at: change.now + millis(lease),
+            callback_at: Some(change.now + millis(lease)),
             callback_tries: call.callback_tries + 1,
             ..call.clone()
         };

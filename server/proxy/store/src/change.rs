@@ -10,7 +10,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    sync::atomic::Ordering::Relaxed,
 };
 
 use bytes::Bytes;
@@ -23,9 +22,6 @@ use crate::{
     millis,
     sql::{Database, Value, values},
 };
-
-/// The `chain` of a call that is not ordered with other calls.
-const NO_CHAIN: i64 = 0;
 
 /// The final state of a call, with its encrypted result.
 #[derive(Clone)]
@@ -51,7 +47,7 @@ pub struct Change<'a> {
     /// Whether this transaction has ended the hold on OAuth refreshes. The writer lets refreshes continue only after the commit.
     pub has_resumed_refreshes: bool,
     /// The id of the last tenant that was checked for an old key. The writer keeps it only if this transaction commits.
-    pub last_resealed_tenant: i64,
+    pub last_resealed_tenant: Option<i64>,
 
     /// The changes to each line's counts that are not written yet.
     deltas: BTreeMap<LineId, LineDelta>,
@@ -68,7 +64,7 @@ impl<'a> Change<'a> {
             attempts: None,
             has_rotated: false,
             has_resumed_refreshes: false,
-            last_resealed_tenant: shared.last_resealed_tenant.load(Relaxed),
+            last_resealed_tenant: *shared.last_resealed_tenant.lock(),
             deltas: BTreeMap::new(),
             chains_to_unblock: BTreeSet::new(),
         }
@@ -113,16 +109,15 @@ impl<'a> Change<'a> {
         // An overtaking call gets one attempt. Then the chain returns to its order.
         if before.is_overtaking() && after.state() != State::Sending {
             self.end_overtaking(before, &mut after)?;
-            self.chains_to_unblock.insert(after.chain);
+            self.chains_to_unblock.extend(after.chain);
         }
 
         // `apply_side_effects` later writes the line's counts and unblocks the chain.
         let delta = self.deltas.entry(after.line).or_default();
         delta.count_update(before, &after, self.now);
         let is_finished_or_reopened = before.state().is_open() != after.state().is_open();
-        let is_in_chain = after.chain != NO_CHAIN;
-        if is_in_chain && is_finished_or_reopened {
-            self.chains_to_unblock.insert(after.chain);
+        if is_finished_or_reopened {
+            self.chains_to_unblock.extend(after.chain);
         }
         after.write(self.database)
     }
@@ -163,7 +158,7 @@ impl<'a> Change<'a> {
         after.expires_at = self.now + millis(keep);
         if after.callback != CallbackState::None {
             after.callback = CallbackState::Pending;
-            after.callback_at = self.now;
+            after.callback_at = Some(self.now);
             after.callback_tries = 0;
         }
         self.save(before, after)

@@ -20,9 +20,6 @@ use crate::{
     sql::{Database, Row, non_zero, values},
 };
 
-/// The `finished_at` of an open call's row.
-const NOT_FINISHED: i64 = 0;
-
 /// A `finished_at` that no row has.
 const MATCHES_NO_ROW: i64 = -1;
 
@@ -171,7 +168,7 @@ impl Store {
     /// Reads the body of a call's response. `None` if the call no longer has the result that `record` describes.
     pub async fn response_body(&self, record: &Record) -> Result<Option<Bytes>> {
         let select = "SELECT body FROM tollgate_results JOIN tollgate_calls USING (seq) WHERE seq = $1 AND finished_at = $2";
-        let values = values![record.id.seq, record.finished_at.unwrap_or(NOT_FINISHED)];
+        let values = values![record.id.seq, record.finished_at];
         let row = self.reader.read(move |database, _| database.query(select, values)).await?.pop();
         let Some(mut row) = row else { return Ok(None) };
         let body = self.key().open(record.id.nonce, Part::ResponseBody, &row.bytes());
@@ -262,7 +259,7 @@ fn records(database: &mut dyn Database, shared: &Shared, ids: &[CallId]) -> Resu
         let call = CallRow::read(&mut row);
         line_ids.push(call.line);
         if call.state() == State::Blocked {
-            blocked_chains.insert(call.chain);
+            blocked_chains.extend(call.chain);
         }
         sealed_records.push(SealedRecord { call, head: row.bytes(), outcome: row.bytes() });
     }

@@ -21,11 +21,8 @@ use crate::{
 /// The tenants that one heartbeat encrypts again.
 const RESEALED_MAX: i64 = 500;
 
-/// Stands for the id of the last checked tenant once no tenant is left to check.
-const ALL_CHECKED: i64 = i64::MAX;
-
-/// A value is normally encrypted together with the id of its row. A store has only one keyring, which needs no id.
-const NO_ROW_ID: i64 = 0;
+/// A value is normally encrypted together with the id of its row. A store has only one keyring, so its id is fixed.
+const KEYRING_ID: i64 = 0;
 
 /// A proxy's copy of the store's keys.
 pub struct Keyring {
@@ -56,7 +53,7 @@ pub fn load(database: &mut dyn Database, shared: &Shared) -> Result<()> {
     let mut material = if sealed_keyring.is_empty() {
         key_in_use.material().clone()
     } else {
-        key_in_use.open_value(NO_ROW_ID, Part::Keyring, &sealed_keyring)?
+        key_in_use.open_value(KEYRING_ID, Part::Keyring, &sealed_keyring)?
     };
     let is_pending = stored_fingerprint != fingerprint(new_key);
     if is_pending {
@@ -104,7 +101,7 @@ fn switch_to_new_key(change: &mut Change<'_>) -> Result<()> {
     // Move the new key, which `load` has appended, to the front. Only the first key encrypts, but all keys decrypt.
     let mut material: KeyMaterial = shared.key().material().clone();
     material.for_parts.rotate_right(1);
-    let sealed_keyring = new_key.seal_value(NO_ROW_ID, Part::Keyring, material);
+    let sealed_keyring = new_key.seal_value(KEYRING_ID, Part::Keyring, material);
     change.has_rotated = true;
     database.execute(
         "UPDATE tollgate_store SET key_hash = $1, keyring = $2",
@@ -118,14 +115,14 @@ fn reseal_tenants(change: &mut Change<'_>) -> Result<()> {
     let shared = change.shared;
     let all_keys = shared.key();
     let new_key = &shared.settings.key;
-    let last_checked_id = change.last_resealed_tenant;
+    let Some(last_checked_id) = change.last_resealed_tenant else { return Ok(()) };
     let was_never_rotated = all_keys.material().for_parts.len() == 1;
-    if was_never_rotated || last_checked_id == ALL_CHECKED {
+    if was_never_rotated {
         return Ok(());
     }
 
-    // If the query finds no further tenant, this value ends the pass.
-    let mut last_id = ALL_CHECKED;
+    // If the query finds no further tenant, `None` ends the pass.
+    let mut last_id = None;
     let select = "SELECT id, secrets FROM tollgate_tenants WHERE id > $1 ORDER BY id LIMIT $2";
     for mut row in database.query(select, values![last_checked_id, RESEALED_MAX])? {
         let id = row.integer();
@@ -136,7 +133,7 @@ fn reseal_tenants(change: &mut Change<'_>) -> Result<()> {
             let update = "UPDATE tollgate_tenants SET secrets = $2 WHERE id = $1";
             database.execute(update, values![id, new_key.seal(id, Part::Tenant, &secrets)])?;
         }
-        last_id = id;
+        last_id = Some(id);
     }
     change.last_resealed_tenant = last_id;
     Ok(())

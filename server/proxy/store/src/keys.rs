@@ -10,9 +10,6 @@ use crate::{
     sql::{Database, non_zero, values},
 };
 
-/// The hash of a missing idempotency key or credential.
-const NO_HASH: i64 = 0;
-
 /// The call that already has the idempotency key of a new call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExistingCall {
@@ -43,17 +40,17 @@ pub enum Difference {
     Credential,
 }
 
-/// The hashes by which a call is recognised. All are `NO_HASH` for a call without an idempotency key.
+/// The hashes by which a call is recognised. A call without an idempotency key has the default.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Identity {
     /// The hash of the idempotency key.
-    pub key: i64,
-    /// The hash of the same key without a team, or `NO_HASH` if that does not count. It is not stored.
-    inherited_key: i64,
+    pub key: Option<i64>,
+    /// The hash of the same key without a team, if that counts. It is not stored.
+    inherited_key: Option<i64>,
     /// The hash of the method, path, query and body.
     pub request: i64,
-    /// The hash of the caller's vendor credential, or `NO_HASH` if the call has none.
-    pub credential: i64,
+    /// The hash of the caller's vendor credential.
+    pub credential: Option<i64>,
 }
 
 /// The stored calls that have the idempotency keys of some new calls, by the hash of the key.
@@ -82,10 +79,10 @@ impl Identity {
             secret.hash(&[team, &labels.resource, idempotency_scope, idempotency_key].map(str::as_bytes))
         };
         Identity {
-            key: hash_in(&labels.team),
-            inherited_key: if *inherits_keys { hash_in("") } else { NO_HASH },
+            key: Some(hash_in(&labels.team)),
+            inherited_key: inherits_keys.then(|| hash_in("")),
             request: secret.hash(&[head.method.as_bytes(), head.target.as_bytes(), body]),
-            credential: credential_hash.as_ref().map_or(NO_HASH, |hash| secret.hash(&[hash.as_bytes()])),
+            credential: credential_hash.as_ref().map(|hash| secret.hash(&[hash.as_bytes()])),
         }
     }
 }
@@ -103,16 +100,17 @@ impl CallsByKey {
                 (SELECT consumer FROM tollgate_imports WHERE id = import_id) FROM tollgate_keys WHERE idempotency_key = $1";
         let parameters = identities
             .flat_map(|identity| [identity.key, identity.inherited_key])
-            .filter(|key| *key != NO_HASH)
+            .flatten()
             .map(|key| values![key])
             .collect();
         let mut known = BTreeMap::new();
         for mut row in database.look_up(select, parameters)?.into_iter().flatten() {
+            let key = row.integer();
             let identity = Identity {
-                key: row.integer(),
+                key: Some(key),
                 request: row.integer(),
-                credential: row.integer(),
-                inherited_key: NO_HASH,
+                credential: non_zero(row.integer()),
+                inherited_key: None,
             };
             let id = CallId::read(&mut row);
             let earlier = ExistingCall {
@@ -125,15 +123,16 @@ impl CallsByKey {
                 consumer: row.text(),
                 difference: None,
             };
-            known.insert(identity.key, (identity, earlier));
+            known.insert(key, (identity, earlier));
         }
         Ok(CallsByKey(known))
     }
 
     /// Returns the stored call with the idempotency key of `new`, and says how the two calls differ.
     pub fn find(&self, new: Identity) -> Option<ExistingCall> {
-        let (stored, earlier) = self.0.get(&new.key).or(self.0.get(&new.inherited_key))?;
-        let both_have_credentials = stored.credential != NO_HASH && new.credential != NO_HASH;
+        let (stored, earlier) =
+            [new.key, new.inherited_key].iter().flatten().find_map(|key| self.0.get(key))?;
+        let both_have_credentials = stored.credential.is_some() && new.credential.is_some();
         let difference = if stored.request != new.request {
             Some(Difference::Request)
         } else if both_have_credentials && stored.credential != new.credential {
@@ -146,8 +145,8 @@ impl CallsByKey {
 
     /// Adds a call that was just accepted, so that a repeat within the same transaction is found too.
     pub fn add(&mut self, identity: Identity, earlier: ExistingCall) {
-        if identity.key != NO_HASH {
-            self.0.insert(identity.key, (identity, earlier));
+        if let Some(key) = identity.key {
+            self.0.insert(key, (identity, earlier));
         }
     }
 }

@@ -169,8 +169,8 @@ struct Shared {
     id: AtomicI64,
     /// The store's keys. They are known once the database has been reached.
     keyring: RwLock<Keyring>,
-    /// The progress of re-encryption after a key rotation: the id of the last tenant that was checked.
-    last_resealed_tenant: AtomicI64,
+    /// The progress of re-encryption after a key rotation: the id of the last tenant that was checked. `None` once all are checked.
+    last_resealed_tenant: Mutex<Option<i64>>,
     /// The ids of this proxy's tasks that may hold the database lock for refreshing an OAuth token.
     grant_tasks: Mutex<BTreeSet<i64>>,
     /// The version of the last change to a tenant that this proxy has applied.
@@ -203,7 +203,7 @@ impl Store {
             proxy,
             id: 0.into(),
             keyring,
-            last_resealed_tenant: i64::MIN.into(),
+            last_resealed_tenant: Mutex::new(Some(i64::MIN)),
             grant_tasks: Mutex::default(),
             tenants_seen: 0.into(),
             is_newly_restored: false.into(),

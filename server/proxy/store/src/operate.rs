@@ -81,7 +81,7 @@ impl Change<'_> {
         // harm: if the outcome is unknown, or if the store was restored from a copy and may not know that it was sent.
         // In the SQL, the key 0 means no key, and the hold `RESTORED` marks a line of such a restored store.
         if call.state() != State::Unknown {
-            let key = if call.may_have_written() { placeholder_key(call.id, call.chain) } else { 0 };
+            let key = if call.may_have_written() { placeholder_key(call.id, call.chain) } else { None };
             self.database.execute(
                 "UPDATE tollgate_calls SET idempotency_key = $2
                     WHERE seq = $1 AND (SELECT hold FROM tollgate_lines WHERE id = line) <> 'RESTORED'",
@@ -142,21 +142,20 @@ fn retryable_calls(change: &mut Change<'_>, ids: &[CallId]) -> Result<Vec<CallRo
 /// Returns the row of a finished call, reset for a retry. The attempt number grows, so that a late result of the last attempt is
 /// ignored. A call in a chain of ordered writes starts as blocked, and `Change::apply_side_effects` unblocks it when it is first.
 fn reopened(call: &CallRow) -> CallRow {
-    let is_in_chain = call.chain != 0;
+    let is_in_chain = call.chain.is_some();
     let has_callback = call.callback != CallbackState::None;
     CallRow {
         phase: if is_in_chain { Phase::Blocked } else { Phase::Waiting(Due::NOW) },
         callback: if has_callback { CallbackState::Pending } else { CallbackState::None },
         attempt: call.attempt + 1,
         tries: 0,
-        // Below, 0 means none: no sending task, no result, no due callback, and no batch to merge into.
-        task: 0,
+        task: None,
         finished_at: 0,
         expires_at: 0,
         result_bytes: 0,
-        callback_at: 0,
+        callback_at: None,
         callback_tries: 0,
-        batch: 0,
+        batch: None,
         ..*call
     }
 }

@@ -120,8 +120,9 @@ fn read_chained_calls(rows: Vec<Row>) -> Vec<ChainedCall> {
 /// Supersedes the dead letters that would overwrite these calls, which were just erased. Dead letters are kept for longer.
 pub(crate) fn supersede_overwritten(database: &mut dyn Database, calls: &[CallRow]) -> Result<()> {
     let mut newest_by_chain = BTreeMap::new();
-    for call in calls.iter().filter(|call| call.chain != 0 && call.may_have_written()) {
-        let newest = newest_by_chain.entry(call.chain).or_insert(call.id.seq);
+    for call in calls.iter().filter(|call| call.may_have_written()) {
+        let Some(chain) = call.chain else { continue };
+        let newest = newest_by_chain.entry(chain).or_insert(call.id.seq);
         *newest = call.id.seq.max(*newest);
     }
     let update = "UPDATE tollgate_calls SET is_superseded = 1 WHERE chain = $1 AND chain <> 0 AND idempotency_key <> 0

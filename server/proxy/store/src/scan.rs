@@ -27,7 +27,7 @@ pub struct Filter {
     /// The allowed states.
     pub states: Vec<State>,
     /// Only calls that were accepted at this time or later.
-    pub since: Millis,
+    pub since: Option<Millis>,
 }
 
 /// A cursor over the calls that a filter selects.

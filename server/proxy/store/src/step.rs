@@ -20,11 +20,6 @@ use crate::{
     sql::values,
 };
 
-/// The stored values for an absent task, batch and chain.
-const NO_TASK: i64 = 0;
-const NO_BATCH: i64 = 0;
-const NO_CHAIN: i64 = 0;
-
 /// One change that an [`Attempt`](crate::Attempt) asks the writer to commit, with a copy of the attempt's fields.
 #[derive(Clone)]
 pub(crate) struct Step {
@@ -191,7 +186,7 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
             team_bytes_max,
             total_bytes_max,
             // $11: the chain.
-            step.emptied_chain().unwrap_or(NO_CHAIN),
+            step.emptied_chain(),
         ]);
     }
     if let Some(server) = change.database.as_postgres() {
@@ -218,9 +213,14 @@ impl Step {
     fn expected_call(&self) -> CallRow {
         let call = self.loaded.clone();
         if self.is_begun {
-            CallRow { phase: self.sending(&call), attempt: self.last_ended + 1, task: self.task, ..call }
+            CallRow {
+                phase: self.sending(&call),
+                attempt: self.last_ended + 1,
+                task: Some(self.task),
+                ..call
+            }
         } else {
-            CallRow { attempt: self.last_ended, task: NO_TASK, ..call }
+            CallRow { attempt: self.last_ended, task: None, ..call }
         }
     }
 
@@ -232,7 +232,7 @@ impl Step {
     /// The call's chain, if this step finishes the chain's last call.
     fn emptied_chain(&self) -> Option<i64> {
         match self.action {
-            Action::Finish(_) if !self.has_successor => Some(self.loaded.chain),
+            Action::Finish(_) if !self.has_successor => self.loaded.chain,
             _ => None,
         }
     }
@@ -245,7 +245,7 @@ impl Step {
         // If this proxy was declared dead, recovery has made its call `waiting` or `unknown`. Accept a late result anyway,
         // because that is better than sending the call again or leaving its outcome unknown.
         let is_recovered = matches!(call.state(), State::Waiting | State::Unknown);
-        let is_own = call.attempt == self.last_ended + 1 && call.task == self.task;
+        let is_own = call.attempt == self.last_ended + 1 && call.task == Some(self.task);
         if !is_own {
             return false;
         }
@@ -261,13 +261,12 @@ impl Step {
         if self.counts_request {
             change.count_request(call.line);
         }
-        let batch = self.batch.unwrap_or(NO_BATCH);
         // The row without an attempt under way. Each action below starts from it.
         let ended = CallRow {
             tries: self.tries,
             has_uncertain_attempt: self.may_have_been_performed,
-            task: NO_TASK,
-            batch,
+            task: None,
+            batch: self.batch,
             ..call.clone()
         };
         match self.action {
@@ -277,8 +276,10 @@ impl Step {
             }
             Action::Begin => {
                 let attempt = self.last_ended + 1;
-                change
-                    .save(call, CallRow { phase: self.sending(call), attempt, task: self.task, ..ended })?;
+                change.save(
+                    call,
+                    CallRow { phase: self.sending(call), attempt, task: Some(self.task), ..ended },
+                )?;
             }
             Action::PutBack { delay } => {
                 change.save(call, ended.with(Phase::Waiting(Due::At(change.now + delay))))?;

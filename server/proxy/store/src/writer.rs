@@ -33,9 +33,6 @@ use crate::{
 /// The most writes in one transaction. This bounds the delay for a call that has a permit and must be recorded before it is sent.
 const BATCH_MAX: usize = 256;
 
-/// Makes `continuity::mark` skip its check for a lost commit.
-const NO_REQUIRED_COMMIT: i64 = 0;
-
 pub type Reply<T> = oneshot::Sender<Result<T>>;
 
 /// A handle that queues writes for the writer thread. `problem` is the error of the last transaction, if it has failed.
@@ -281,7 +278,12 @@ impl Session {
         let mut change = Change::new(database, &self.shared, self.shared.now());
         let results = step::record_optimistically(&mut change, steps)?;
         change.apply_side_effects()?;
-        continuity::mark(database, self.shared.proxy, self.last_commit.number, self.transaction_number)?;
+        continuity::mark(
+            database,
+            self.shared.proxy,
+            Some(self.last_commit.number),
+            self.transaction_number,
+        )?;
         database.commit()?;
         Ok(results)
     }
@@ -320,13 +322,13 @@ impl Session {
         let last_resealed_tenant = change.last_resealed_tenant;
         let has_resumed_refreshes = change.has_resumed_refreshes;
         // `set_up_connection` has already checked a new server for lost commits.
-        let required_commit = if is_new_server { NO_REQUIRED_COMMIT } else { self.last_commit.number };
+        let required_commit = if is_new_server { None } else { Some(self.last_commit.number) };
         continuity::mark(&mut *database, shared.proxy, required_commit, self.transaction_number)?;
         database.commit()?;
 
         // Remember the transaction only after its commit.
         shared.id.store(store_id, Relaxed);
-        shared.last_resealed_tenant.store(last_resealed_tenant, Relaxed);
+        *shared.last_resealed_tenant.lock() = last_resealed_tenant;
         if has_resumed_refreshes {
             refresh_hold::apply(shared, RefreshHold::None);
         }

@@ -10,10 +10,7 @@ use tollgate_presentation::text::duration;
 use tollgate_replica::{members::NodeId, storage::data_dir::lock_holder};
 
 use super::node::{Layout, Node};
-use crate::{Failure, print};
-
-/// The `leader_id` of a cluster whose leader is not known.
-const NO_LEADER: u64 = 0;
+use crate::{Failure, cluster::leader_of, print};
 
 /// How long the nodes may take to elect a leader. It is generous, because creating the logs can be slow on some disks.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -113,7 +110,7 @@ pub async fn wait_until_ready(client: &Client) -> Result<GetClusterResponse, Fai
 /// Whether there is a leader, all members are reachable, and the cluster uses their log version (`rules`, 0 if not yet
 /// reported). Until then, a new cluster refuses newer features such as templates.
 fn is_ready(view: &GetClusterResponse) -> bool {
-    view.leader_id != NO_LEADER
+    leader_of(view).is_some()
         && view.members.iter().all(|member| {
             let has_reported_version = member.rules > 0;
             member.reachable && has_reported_version && member.rules <= view.rules
@@ -144,7 +141,7 @@ pub async fn announce_leader(client: Client, exited_node: NodeId) {
     let client = client.with_deadline(Duration::from_secs(1));
     while since.elapsed() < START_TIMEOUT {
         match client.cluster().get().await {
-            Ok(view) if view.leader_id != NO_LEADER && view.leader_id != exited_node => {
+            Ok(view) if leader_of(&view).is_some_and(|leader| leader != exited_node) => {
                 let took = duration::human(since.elapsed());
                 // Ignore errors: standard output may be closed.
                 let _ = print(&format!("node {} leads ({took} later)", view.leader_id));

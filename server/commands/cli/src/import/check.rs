@@ -90,7 +90,7 @@ pub fn check(rows: &mut Rows<'_>, keeps_going: bool) -> Result<usize, Failure> {
                     Err(problem) => drop(unusable.insert(row.number, Unusable::Invalid(problem))),
                 }
             }
-            Err(problem) => malformed.push(problem),
+            Err(problem) => malformed.push(problem.to_string()),
         }
         if malformed.len() > FAULTS_MAX || (!keeps_going && unusable.len() > FAULTS_MAX) {
             break;

@@ -4,7 +4,10 @@
 //! A `Row` becomes a `KeyedRow`, and then a `RowCall`. It is *skipped* instead if it has nothing to send, or has a value in the
 //! `skip_filled` column. The proxy receives a `HandOver` with one `Listed` for each call, and responds with a `HandedOver`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
 
 use tollgate_import::{
     Archive, Digest, KeyGenerator, ListedResult, ListedResults, Mapping, Request, Row, RunLabel, Sheet,
@@ -157,9 +160,8 @@ impl Rows<'_> {
         }
         let (row_numbers, calls): (Vec<_>, _) = calls.into_iter().map(|row| (row.number, row.call)).unzip();
         let request = HandOver { headers: self.headers.clone(), calls, ..options };
-        let no_subpath = "";
         self.proxy
-            .post(no_subpath, &request)
+            .post("", &request)
             .await
             .map_err(|failure| self.attribute_to_row(&failure, &row_numbers).unwrap_or(failure))
     }
@@ -217,7 +219,7 @@ impl Rows<'_> {
         Some(self.invalid(&format!("row {number}: {problem}")))
     }
 
-    pub fn invalid(&self, problem: &str) -> Failure {
+    pub fn invalid(&self, problem: &(impl Display + ?Sized)) -> Failure {
         Failure::with_code(Code::Usage, format!("{}: {problem}", self.file))
     }
 }

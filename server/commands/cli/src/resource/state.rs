@@ -12,9 +12,6 @@ use tollgate_client::{
 
 use super::super::duration;
 
-/// In the API, a condition with an empty key applies to the whole resource.
-const WHOLE_RESOURCE: &str = "";
-
 /// The severity of a resource's state. The most severe sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -35,8 +32,8 @@ pub enum Severity {
 
 /// A key, or the whole resource, that a condition applies to.
 struct Affected<'a> {
-    /// The key's name, or `WHOLE_RESOURCE`.
-    key: &'a str,
+    /// The key's name, or `None` for the whole resource.
+    key: Option<&'a str>,
     /// `None` if the condition has no known end.
     ends_in: Option<Duration>,
 }
@@ -89,7 +86,7 @@ fn condition_text(resource: &Resource, condition: &str, affected: Vec<Affected<'
     if affected.is_empty() {
         return None;
     }
-    let whole_resource = affected.iter().find(|part| part.key == WHOLE_RESOURCE);
+    let whole_resource = affected.iter().find(|part| part.key.is_none());
     let ends_in = match whole_resource {
         Some(whole) => whole.ends_in,
         None if affected.iter().any(|part| part.ends_in.is_none()) => None,
@@ -106,14 +103,20 @@ fn condition_text(resource: &Resource, condition: &str, affected: Vec<Affected<'
     Some(text)
 }
 
+/// In the API, a condition with an empty key applies to the whole resource.
+fn named_key(key: &str) -> Option<&str> {
+    Some(key).filter(|key| !key.is_empty())
+}
+
 fn pauses(resource: &Resource) -> Vec<Affected<'_>> {
     let mut affected = Vec::new();
     if let Some(pause) = &resource.pause {
-        affected.push(Affected { key: WHOLE_RESOURCE, ends_in: pause.left.map(duration::from_wire) });
+        affected.push(Affected { key: None, ends_in: pause.left.map(duration::from_wire) });
     }
     for status in &resource.key_statuses {
         if let Some(pause) = &status.pause {
-            affected.push(Affected { key: &status.key, ends_in: pause.left.map(duration::from_wire) });
+            affected
+                .push(Affected { key: named_key(&status.key), ends_in: pause.left.map(duration::from_wire) });
         }
     }
     affected
@@ -127,7 +130,8 @@ fn circuits(resource: &Resource, state: CircuitState) -> Vec<Affected<'_>> {
             && circuit.state() == state
         {
             let left = if state == CircuitState::Open { circuit.left } else { None };
-            affected.push(Affected { key: &condition.key, ends_in: left.map(duration::from_wire) });
+            affected
+                .push(Affected { key: named_key(&condition.key), ends_in: left.map(duration::from_wire) });
         }
     }
     affected
@@ -135,7 +139,7 @@ fn circuits(resource: &Resource, state: CircuitState) -> Vec<Affected<'_>> {
 
 fn keys_that_are(resource: &Resource, state: KeyState) -> Vec<Affected<'_>> {
     let statuses = resource.key_statuses.iter().filter(|status| status.state() == state);
-    statuses.map(|status| Affected { key: &status.key, ends_in: None }).collect()
+    statuses.map(|status| Affected { key: named_key(&status.key), ends_in: None }).collect()
 }
 
 /// Formats the pace as a percentage of the full rate. Uses the resource's own pace, or else that of the slowest key.
@@ -143,13 +147,13 @@ fn paced(resource: &Resource) -> Option<String> {
     let mut paces = Vec::new();
     for condition in &resource.conditions {
         if let Some(pace) = &condition.pace {
-            paces.push((condition.key.as_str(), percent(pace)));
+            paces.push((named_key(&condition.key), percent(pace)));
         }
     }
-    let whole_resource = paces.iter().find(|(key, _)| *key == WHOLE_RESOURCE);
+    let whole_resource = paces.iter().find(|(key, _)| key.is_none());
     let slowest_key = paces.iter().min_by_key(|(_, percent)| *percent);
     let (_, percent) = whole_resource.or(slowest_key)?;
-    let affected = paces.iter().map(|(key, _)| Affected { key, ends_in: None }).collect();
+    let affected = paces.iter().map(|(key, _)| Affected { key: *key, ends_in: None }).collect();
     condition_text(resource, &format!("paced {percent} %"), affected)
 }
 
@@ -220,7 +224,7 @@ mod tests {
             Severity::Paused,
             "paused 9m, circuit open 4m (2 of 5 keys), paced 12 % (2 of 5 keys), tightened",
         );
-        all.conditions = vec![paced(WHOLE_RESOURCE, 999)];
+        all.conditions = vec![paced("", 999)];
         all.pause = Some(Pause::default());
         assert_state(&all, Severity::Paused, "paused, paced 99 %, tightened");
     }
@@ -246,7 +250,7 @@ mod tests {
     #[test]
     fn a_pause_of_some_calls_is_less_severe_than_a_pause_of_the_resource() {
         let waits = |seconds| RefusedCalls { pause: pause(seconds), ..Default::default() };
-        let slow = |micros| RefusedCalls { pace: paced(WHOLE_RESOURCE, micros).pace, ..Default::default() };
+        let slow = |micros| RefusedCalls { pace: paced("", micros).pace, ..Default::default() };
         let mut resource = Resource { refused_calls: vec![slow(500), slow(120)], ..Default::default() };
         assert_state(&resource, Severity::CallsPaced, "some calls paced 12 %");
         resource.refused_calls = vec![waits(1_800), waits(60), slow(500)];

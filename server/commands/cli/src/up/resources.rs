@@ -147,8 +147,7 @@ fn default_plan(upstream: &UpstreamConfig, presets: &Presets) -> Result<Resource
 /// Logs the resources that stay in force although the file does not define them.
 async fn log_leftovers(client: &Client, wanted: &[Resource], file: &Path) -> Result<(), String> {
     let wanted: BTreeSet<_> = wanted.iter().map(|resource| &resource.name).collect();
-    let any_prefix = "";
-    let mut leftovers = client.resources().list(any_prefix).await.map_err(|error| error.to_string())?;
+    let mut leftovers = client.resources().list("").await.map_err(|error| error.to_string())?;
     leftovers.retain(|resource| !wanted.contains(&resource.name));
     let file = file.display();
     for Resource { name, .. } in leftovers.iter().take(LEFTOVERS_NAMED) {

@@ -144,8 +144,7 @@ impl CredentialConfig {
         }
         let key = reader.text(&mut section, "key").unwrap_or_default();
         let placement = Placement::read(reader, &mut section);
-        let no_key_prefix = "";
-        let secret = SecretSource::read(reader, &mut section, no_key_prefix).map(Source::Secret);
+        let secret = SecretSource::read(reader, &mut section, "").map(Source::Secret);
         let oauth = reader.section(&mut section, "oauth").and_then(|oauth| OAuthConfig::read(reader, oauth));
         reader.finish(section);
         Some(CredentialConfig { key, source: secret.or(oauth.map(Box::new).map(Source::OAuth))?, placement })

@@ -41,9 +41,6 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const CONCURRENT_REFRESHES: usize = 4;
 const REFRESH_WITHIN: Duration = Duration::from_secs(10);
 
-/// Makes a snapshot cover every tenant, instead of one named tenant.
-const ALL_TENANTS: Option<String> = None;
-
 /// Runs one round of maintenance, and returns how long the caller should sleep before the next round.
 pub async fn maintain_grants_once(context: &Context, upstreams: &Upstreams) -> Duration {
     let began = Instant::now();
@@ -51,7 +48,7 @@ pub async fn maintain_grants_once(context: &Context, upstreams: &Upstreams) -> D
     if context.tenants.is_incomplete() {
         return INTERVAL_AFTER_FAILURE;
     }
-    let snapshot = match TenantSnapshot::take(context, upstreams, ALL_TENANTS).await {
+    let snapshot = match TenantSnapshot::take(context, upstreams, None).await {
         Ok(snapshot) => snapshot,
         Err(problem) => {
             debug!(problem, "could not read the grants");
@@ -118,7 +115,7 @@ impl FormerGrants {
 
     /// Erases the collected grants and all other grants of removed tenants. A grant that another tenant uses is kept.
     pub async fn erase(self, context: &Context, upstreams: &Upstreams) -> Result<(), String> {
-        let snapshot = TenantSnapshot::take(context, upstreams, ALL_TENANTS).await?;
+        let snapshot = TenantSnapshot::take(context, upstreams, None).await?;
         for record in snapshot.unused_records() {
             if self.0.contains(&record.id) || has_removed_owner(context, upstreams, record) {
                 context.grants.erase(record).await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tollgate_client::v1::{ChangeImportRequest, ImportAction, RetryDeadLettersRequest};
 use tollgate_proxy::{Reason, Refusal, tenants::has_refresh_tokens, toolkit::Action};
 use tollgate_proxy_api::calls::Changed;
-use tollgate_store::{CallId, Filter, Line, LineLabels, Millis, Page, Selector, State, has_resource};
+use tollgate_store::{CallId, Filter, Line, LineLabels, Page, Selector, State, has_resource};
 use tracing::{info, warn};
 
 use super::{
@@ -22,9 +22,6 @@ use crate::{Deferred, store_error};
 
 /// The maximum number of calls that one transaction changes.
 const CALLS_PER_TRANSACTION: usize = 500;
-
-/// The `since` of a filter that selects calls regardless of when they were accepted.
-const ANY_TIME: Millis = 0;
 
 /// The states of unfinished calls.
 pub(super) const OPEN: [State; 3] = [State::Waiting, State::Blocked, State::Sending];
@@ -256,7 +253,7 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
                 let filter = Filter {
                     lines: Arc::new(move |line| lines.selects(line)),
                     states: OPEN.to_vec(),
-                    since: ANY_TIME,
+                    since: None,
                 };
                 let anonymous = Arc::new(Viewer::default());
                 Operation::Cancel
@@ -291,7 +288,7 @@ async fn retry_dead_letters(deferred: &Deferred, resource: String, id: &str) -> 
     let viewer = Arc::new(Viewer::default());
     let is_selected = move |line: &LineLabels| has_resource(&resource, &line.resource);
     if id.is_empty() {
-        let filter = Filter { lines: Arc::new(is_selected), states: vec![State::Failed], since: ANY_TIME };
+        let filter = Filter { lines: Arc::new(is_selected), states: vec![State::Failed], since: None };
         return Operation::Retry.apply_to_all(deferred, &viewer, filter).await;
     }
 

@@ -74,7 +74,7 @@ impl Query {
     /// names no state, the filter selects the `default` states.
     pub fn filter(&self, viewer: &Arc<Viewer>, right: Right, default: &[State]) -> Filter {
         let states = if self.states.is_empty() { default.to_vec() } else { self.states.clone() };
-        Filter { lines: self.line_filter(viewer, right), states, since: self.since.unwrap_or(0) }
+        Filter { lines: self.line_filter(viewer, right), states, since: self.since }
     }
 
     /// Builds a test for the lines that match the query and on which the requester has the `right`.

@@ -294,11 +294,10 @@ impl Api {
             let instances = client.resources().list_with_instances(&format!("{}/", tenant.instance)).await?;
             names = instances.into_iter().map(|instance| instance.name).collect();
         }
-        let prefix_of_all_keys = "";
         let any_generation = 0;
         for name in &names {
             let done = match self.viewer.secret() {
-                _ if keeps_usage => client.invalidate_results(name, prefix_of_all_keys).await.map(drop),
+                _ if keeps_usage => client.invalidate_results(name, "").await.map(drop),
                 Some(token) => client.resources().force_delete_as(name, token).await,
                 None => client.resources().force_delete(name, any_generation).await,
             };

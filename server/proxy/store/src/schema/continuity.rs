@@ -29,11 +29,11 @@ pub struct CheckedDatabase {
     pub is_copy: bool,
 }
 
-/// Records `number` as the proxy's latest transaction, and checks that the database still has its previous commit, `last`.
+/// Records `number` as the proxy's latest transaction, and checks that the database still has its previous commit, `last`, if given.
 ///
 /// If that commit is missing, the `CASE` yields NULL, which violates a NOT NULL constraint and fails the transaction. The proxy
 /// then reconnects and runs `check`. A newly inserted row has `last_commit = 0`, and always passes.
-pub fn mark(database: &mut dyn Database, proxy: i64, last: i64, number: i64) -> Result<()> {
+pub fn mark(database: &mut dyn Database, proxy: i64, last: Option<i64>, number: i64) -> Result<()> {
     database.execute(
         "UPDATE tollgate_proxies SET last_commit = CASE WHEN last_commit = 0 OR last_commit >= $2 THEN $3 END WHERE id = $1",
         values![proxy, last, number],

@@ -203,6 +203,13 @@ impl From<i64> for Value {
     }
 }
 
+/// An optional column stores "none" as 0. [`non_zero`] reads it back.
+impl From<Option<i64>> for Value {
+    fn from(integer: Option<i64>) -> Value {
+        Value::Integer(integer.unwrap_or(0))
+    }
+}
+
 impl From<&str> for Value {
     fn from(text: &str) -> Value {
         Value::Text(text.to_owned())

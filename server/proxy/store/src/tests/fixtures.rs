@@ -23,7 +23,7 @@ pub fn with_idempotency_key(key: &str, call: NewCall) -> NewCall {
 }
 
 pub fn all_calls() -> Filter {
-    Filter { lines: Arc::new(|_| true), states: State::ALL.to_vec(), since: 0 }
+    Filter { lines: Arc::new(|_| true), states: State::ALL.to_vec(), since: None }
 }
 
 pub async fn accept(store: &Store, call: NewCall) -> CallId {

@@ -52,7 +52,7 @@ async fn a_scan_filters_calls_by_team_state_and_time_of_acceptance(database: &Te
     finish_call(&store, unknown, State::Unknown).await;
 
     let lines = Arc::new(|labels: &LineLabels| labels.team == "sales");
-    let filter = Filter { lines, states: vec![State::Waiting, State::Failed], since: store.now() };
+    let filter = Filter { lines, states: vec![State::Waiting, State::Failed], since: Some(store.now()) };
     for (page, expected) in
         [(Page::Oldest(LARGE_PAGE), [failed, waiting]), (Page::Newest(LARGE_PAGE), [waiting, failed])]
     {

@@ -29,7 +29,6 @@ use super::{
 };
 use crate::credential::Tenants;
 
-const NO_WAIT: Duration = Duration::ZERO;
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
 /// How long the proxy remembers a record that it has saved, in case a failover of the database loses that commit.
@@ -126,8 +125,7 @@ impl Vault {
         }
 
         let mut by_id = HashMap::new();
-        let all_grants = None;
-        for bytes in table.records(all_grants).await? {
+        for bytes in table.records(None).await? {
             if let Some(record) = self.parse_or_warn(&bytes) {
                 by_id.insert(record.id.clone(), record);
             }
@@ -152,7 +150,7 @@ impl Vault {
 
     /// Locks a grant's row only to bring it up to date, and returns its record. Fails if a refresh has the lock.
     async fn repair_row(&self, id: &GrantId) -> Result<Option<Record>, String> {
-        let locked = self.lock(id, NO_WAIT).await?;
+        let locked = self.lock(id, Duration::ZERO).await?;
         Ok(locked.record)
     }
 

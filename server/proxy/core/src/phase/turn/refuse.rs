@@ -33,8 +33,9 @@ fn with_scheduled_retry(call: &Call, mut denial: Denial, earliest: Option<Durati
         // There is no time to name, or no caller whose retry could be scheduled.
         _ => return Error::Denied(Box::new(denial)).into(),
     };
-    let spacing = wait_estimate::spacing(&call.params.definition, &denial.limit);
-    let retry_after = call.instance.retry_schedule.assign(&wait_estimate::cause(&denial), earliest, spacing);
+    let spacing = wait_estimate::spacing(&call.params.definition, Some(&denial.limit));
+    let retry_after =
+        call.instance.retry_schedule.assign(Some(&wait_estimate::cause(&denial)), earliest, spacing);
     denial.retry_after = Some(retry_after);
     Refusal::denied(&denial, format!("{denial}; {why}"), retry_after)
 }
@@ -42,13 +43,9 @@ fn with_scheduled_retry(call: &Call, mut denial: Denial, earliest: Option<Durati
 /// The 429 error for a call that is not sent because its caller would time out first.
 pub fn too_late(call: &Call) -> Refusal {
     // No particular limit has denied the call, so all such calls share one schedule for their retries.
-    let no_limit = "";
     let earliest_retry = Duration::from_secs(1);
-    let spacing = wait_estimate::spacing(&call.params.definition, no_limit);
+    let spacing = wait_estimate::spacing(&call.params.definition, None);
     let message = "the call was not sent, because it would probably time out before the vendor responds; \
                    raise your timeout, or retry later";
-    Refusal::limited(
-        message.to_owned(),
-        call.instance.retry_schedule.assign(no_limit, earliest_retry, spacing),
-    )
+    Refusal::limited(message.to_owned(), call.instance.retry_schedule.assign(None, earliest_retry, spacing))
 }

@@ -59,11 +59,14 @@ fn counts_calls(limit: &Limit) -> bool {
 /// The average time between two grants when the limit named `limit` is saturated.
 ///
 /// If that limit is unknown or does not limit the rate of calls, uses the fastest of the limits that apply to all calls.
-pub fn spacing(definition: &Definition, limit: &str) -> Duration {
+pub fn spacing(definition: &Definition, limit: Option<&str>) -> Duration {
     // Average over very many calls, because `time_to_grant` rounds down to whole windows.
     const CALLS: u32 = 1_000_000_000;
     let spacing_of = |limit: &Limit| Some(time_to_grant(limit, CALLS.into())? / CALLS);
-    let named = definition.limit(limit).filter(|limit| counts_calls(limit)).and_then(spacing_of);
+    let named = limit
+        .and_then(|name| definition.limit(name))
+        .filter(|limit| counts_calls(limit))
+        .and_then(spacing_of);
     named.or_else(|| definition.limits_of_all_calls().filter_map(spacing_of).min()).unwrap_or_default()
 }
 

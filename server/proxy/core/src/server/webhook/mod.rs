@@ -70,8 +70,7 @@ pub async fn accept_webhook(
         Some(json) if !is_xml => ids_in_json(json, account_selects_tenant),
         _ => {
             let ids = timeout(LARGE_READ_TIMEOUT, ids_in_xml(body)).await.map_err(|_| body_aborted())??;
-            let no_account = None;
-            if ids.is_empty() { IdsByAccount::new() } else { IdsByAccount::from([(no_account, ids)]) }
+            if ids.is_empty() { IdsByAccount::new() } else { IdsByAccount::from([(None, ids)]) }
         }
     };
     if changes.is_empty() {

@@ -32,8 +32,8 @@ impl Default for RetrySchedule {
 
 impl RetrySchedule {
     /// Returns the `Retry-After` for a rejected call, which is at least `earliest`. Calls that are rejected for the same `cause`
-    /// get retry times that are normally `spacing` apart, so that they do not all retry at once.
-    pub fn assign(&self, cause: &str, earliest: Duration, spacing: Duration) -> Duration {
+    /// get retry times that are normally `spacing` apart, so that they do not all retry at once. Calls without a cause share one schedule.
+    pub fn assign(&self, cause: Option<&str>, earliest: Duration, spacing: Duration) -> Duration {
         let now = Instant::now();
 
         // A wait so long that the sums below would overflow needs no staggering.
@@ -43,7 +43,7 @@ impl RetrySchedule {
         let first = now + earliest;
         let last = first + SPREAD_MAX;
         let mut schedule = self.0.lock();
-        let next = schedule.get_or_insert_mut_ref(cause, || first);
+        let next = schedule.get_or_insert_mut_ref(cause.unwrap_or_default(), || first);
         // Take the next scheduled time. Start again at `first` if that time is too early or has reached the end of the range.
         let assigned = if (first..last).contains(next) { *next } else { first };
         *next = assigned + spacing.clamp(SPACING_MIN, SPACING_MAX);
@@ -55,7 +55,7 @@ impl RetrySchedule {
     pub fn stagger_retry_after(&self, mut refusal: Refusal) -> Refusal {
         if refusal.status == StatusCode::SERVICE_UNAVAILABLE {
             refusal.retry_after =
-                refusal.retry_after.map(|wait| self.assign(refusal.reason.code(), wait, SPACING_MIN));
+                refusal.retry_after.map(|wait| self.assign(Some(refusal.reason.code()), wait, SPACING_MIN));
         }
         refusal
     }
@@ -71,18 +71,18 @@ mod tests {
         let earliest = Duration::from_secs(30);
         let mut by_second = [0; 60];
         for _ in 0..4_000 {
-            let wait = schedule.assign("rate", earliest, Duration::from_millis(50));
+            let wait = schedule.assign(Some("rate"), earliest, Duration::from_millis(50));
             by_second[(wait - earliest).as_secs() as usize] += 1;
         }
         // One pass over the 60 seconds assigns 20 calls to each second, and 4,000 calls need between 3 and 4 passes.
         assert!(by_second.iter().all(|calls| (60..=80).contains(calls)), "{by_second:?}");
 
         // Another cause has its own schedule.
-        assert_eq!(schedule.assign("daily", earliest, SPACING_MAX), earliest);
-        assert_eq!(schedule.assign("daily", Duration::MAX, SPACING_MAX), Duration::MAX);
+        assert_eq!(schedule.assign(Some("daily"), earliest, SPACING_MAX), earliest);
+        assert_eq!(schedule.assign(Some("daily"), Duration::MAX, SPACING_MAX), Duration::MAX);
 
         // Once the scheduled time would be too early, the schedule starts again.
         tokio::time::advance(SPREAD_MAX).await;
-        assert_eq!(schedule.assign("rate", earliest, SPACING_MAX), earliest);
+        assert_eq!(schedule.assign(Some("rate"), earliest, SPACING_MAX), earliest);
     }
 }

@@ -13,7 +13,7 @@ use hyper::{body::Incoming, client::conn::TrySendError};
 use tokio::runtime::Handle;
 use tollgate_client::{Answer, Observation, Outcome, Permit, Release};
 
-use super::{NO_CALL_ID, Ticket};
+use super::Ticket;
 use crate::{call::Call, parts::body::Buffered};
 
 type VendorResponse =
@@ -61,10 +61,10 @@ impl<'c> InFlight<'c> {
             return false;
         }
         let Ok(runtime) = Handle::try_current() else { return false };
-        let Some(main) = self.ticket.stop_renewing(self.call.id()) else { return false };
+        let Some(main) = self.ticket.stop_renewing(Some(self.call.id())) else { return false };
         // A batch has further permits, one for each other group of its parts.
         let groups = self.ticket.earlier_groups.iter_mut();
-        let group_permits: Vec<_> = groups.filter_map(|group| group.stop_renewing(NO_CALL_ID)).collect();
+        let group_permits: Vec<_> = groups.filter_map(|group| group.stop_renewing(None)).collect();
         // Move the response future to the task, and leave a placeholder.
         let response = mem::replace(&mut self.response, Box::pin(pending()));
         let preset_name = self.ticket.preset_name.clone();
@@ -148,7 +148,7 @@ impl UnansweredPermit {
 impl Ticket {
     /// Takes the permit out of the ticket, and lets its lease run out. `None` if the permit is already gone, or if the ticket has
     /// only a share of a prefetched permit, which needs no release.
-    fn stop_renewing(&mut self, call_id: String) -> Option<UnansweredPermit> {
+    fn stop_renewing(&mut self, call_id: Option<String>) -> Option<UnansweredPermit> {
         let permit = self.permit.take_own()?;
         permit.stop_renewing();
         permit.keep_slots_if_dropped(call_id);

@@ -23,9 +23,6 @@ use crate::{
 /// Sending this value makes the limits assume the worst case: that the call reached the vendor only at the moment it ended.
 const ARRIVED_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 
-/// For a permit whose slots need not be linked to the retries of its call.
-const NO_CALL_ID: String = String::new();
-
 /// A call's permit, with the details that are needed to release it and to report the vendor's response.
 pub struct Ticket {
     instance: Arc<Instance>,
@@ -188,7 +185,7 @@ impl Ticket {
         let would_block_identical_calls = self.is_for_cache && !self.can_be_unanswered();
         self.is_unanswered = is_unanswered && self.holds_slots() && !would_block_identical_calls;
         match self.permit.own() {
-            Some(permit) if self.is_unanswered => permit.keep_slots_if_dropped(NO_CALL_ID),
+            Some(permit) if self.is_unanswered => permit.keep_slots_if_dropped(None),
             Some(permit) => permit.free_slots_if_dropped(),
             None => {}
         }
