@@ -1,6 +1,6 @@
 //! Holds a call's slots until its response body has ended, because the vendor counts the call until then.
 //!
-//! A slot is one place in a concurrency limit. The limiter wraps the permit in a `SlotGuard` and offers it to the response. A
+//! The limiter wraps the permit in a `SlotGuard` and offers it to the response. A
 //! `HeldBody` keeps that guard, and frees the slots after the body's last frame.
 //!
 //! If the program drops the body early, `drain` reads the rest in the background. If the body fails or is too long to drain,

@@ -1,6 +1,6 @@
 //! [`SlotGuard`] keeps a call's slots taken after the call has returned its response, such as while the body streams.
 //!
-//! A slot is one place in a concurrency limit. The limiter wraps the permit in a guard and offers it to the response. The guard
+//! The limiter wraps the permit in a guard and offers it to the response. The guard
 //! ends with `free` or a drop if the response is complete, with `abandon` if it broke off, and with `disarm` if it is not needed.
 
 use std::{fmt, mem, sync::Arc, time::Duration};

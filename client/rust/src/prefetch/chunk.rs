@@ -1,4 +1,4 @@
-//! A chunk is one permit that covers many calls. The client hands it out locally, one call at a time.
+//! A chunk of prefetched permits, which the client hands out locally, one call at a time.
 //!
 //! A chunk expires, at the latest when the permit's *dispatch tolerance* runs out: the time within which its calls must be sent.
 //! The unused calls are then refunded.

@@ -3,7 +3,7 @@
 //! Start at [`call_with_long_poll`]. It picks a node, and passes a [`Try`] to the caller's function, which sends the request. After
 //! a failure, [`record_failure`] updates the choice of node, and [`RetryState`] decides whether the [`RetryBudget`] allows a retry.
 //!
-//! The long wait of a unary permit request is split into shorter tries, the *long polls*. A request's [`TrafficClass`]
+//! The long wait of a unary permit request is split into shorter tries, the long polls. A request's [`TrafficClass`]
 //! selects its connection, so that a release never waits behind queued permit requests.
 
 use std::{sync::Arc, time::Duration};

@@ -1,7 +1,4 @@
 //! The validated settings of a benchmark.
-//!
-//! A *side* is a server under test: some nodes of the cluster, or the *floor*, a baseline gRPC server that does no work. The
-//! sides take turns under the same load, and each turn is a *slice*.
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! Runs a benchmark: creates its resources, loads each side, and builds the report.
-//!
-//! A *side* is a server under test: some nodes of the cluster, or the *floor*, a baseline gRPC server that only replays
-//! recorded responses. The sides take turns under load, and each turn is a *slice*.
 
 use std::sync::Arc;
 

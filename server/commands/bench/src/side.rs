@@ -1,5 +1,4 @@
-//! Connects to the servers that a benchmark compares, called sides. A side is either some nodes of the cluster, or the floor: a
-//! baseline gRPC server that only replays recorded responses.
+//! Connects to the servers that a benchmark compares.
 
 use std::net::SocketAddr;
 

@@ -1,6 +1,4 @@
 //! The results of a load: counts, durations and errors.
-//!
-//! A slice is one period of load on one server.
 
 use std::{collections::BTreeMap, time::Duration};
 

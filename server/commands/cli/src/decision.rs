@@ -1,7 +1,7 @@
 //! Formats a granted or denied permit as text.
 //!
-//! A key is one of the resource's vendor credentials. A budget is a share of a limit for some consumers. A shadow limit counts
-//! calls, but denies none. Paced calls run at a temporarily reduced rate.
+//! A shadow limit counts
+//! calls, but denies none.
 
 use std::fmt::Write;
 

@@ -2,6 +2,20 @@
 //!
 //! Results go to standard output, as text or as one JSON document. Errors go to standard error, with advice. The exit code says
 //! whether the command succeeded, and if not, why.
+//!
+//! # Terms
+//!
+//! * A *template* such as `hubspot/*` defines limits for all matching names, which are its *instances*. An *override* is a
+//!   separate definition for one such name.
+//! * A *key* is one of a resource's vendor credentials. In [`import`], it is a call's idempotency key.
+//! * A *consumer* is a workflow or service that makes calls. A *budget* gives some consumers a share of a limit: they can use at
+//!   most its ceiling, and its reserve is kept for them.
+//! * A resource is *paced* while its rate is temporarily reduced.
+//! * A *backlog* is the proxy's statistics of a group of deferred calls. An *import* is the deferred calls that `tollgate import`
+//!   has made from the rows of a file.
+//!
+//! [`tollgate_store`] defines *deferred call* and *dead letter*, [`tollgate_proxy`] defines *upstream* and *tenant*, and
+//! `tollgate_bench` defines *side*, *floor* and the two loops.
 
 mod acquire;
 mod administrator;

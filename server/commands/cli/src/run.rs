@@ -1,7 +1,7 @@
 //! `tollgate run`: starts a program whose calls to some vendors go through the proxy.
 //!
 //! The program's `HTTPS_PROXY` points to a forwarder in this process. The forwarder sends requests for the vendors' hosts to
-//! the Tollgate proxy. An upstream is a vendor account that the Tollgate proxy serves.
+//! the Tollgate proxy.
 
 use std::{
     ffi::OsString,

@@ -1,6 +1,6 @@
 //! The environment variables that lead a program to the forwarder.
 //!
-//! The forwarder is the local HTTPS proxy of `tollgate run`. It decrypts the calls to vendors, so the program must also trust
+//! The forwarder decrypts the calls to vendors, so the program must also trust
 //! its certificate authority.
 
 use std::{env, ffi::OsString, net::IpAddr};

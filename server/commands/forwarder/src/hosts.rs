@@ -13,7 +13,7 @@ use super::StartError;
 pub struct Upstream {
     /// The resource, as the user has named it.
     pub name: String,
-    /// The upstream's path at the proxy. It may contain the placeholder for a tenant (a customer's account), as in
+    /// The upstream's path at the proxy. It may contain the placeholder for a tenant, as in
     /// `/shop/{tenant}`.
     base_path: String,
     /// The upstream's own origin, and then the other addresses that stand for it.

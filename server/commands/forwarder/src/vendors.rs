@@ -2,7 +2,7 @@
 //!
 //! The program opens a tunnel with CONNECT. `serve_tunnel` decrypts it, and hands each request to `call_vendor`, which sends a
 //! request for `https://api.crm.example/contacts` to a URL such as `http://PROXY/crm/contacts`.
-//! An *upstream* is a vendor that the proxy forwards calls to, and its *base path* is its path at the proxy, here `/crm`.
+//! An upstream's *base path* is its path at the proxy, here `/crm`.
 
 use std::{
     error::Error as _,

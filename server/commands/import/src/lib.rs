@@ -9,6 +9,8 @@
 //! A [`Sheet`] is a private copy of the file, which is read once for each step. So memory does not grow with the file's text, and
 //! the user can edit the file meanwhile.
 //!
+//! A *record* is the object at the vendor that a row writes to, such as a contact.
+//!
 //! **Invariant:** a cell's text is data. It cannot add a field, a path segment or a parameter to a request, or a formula to the
 //! results.
 

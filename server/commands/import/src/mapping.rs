@@ -1,7 +1,7 @@
 //! Turns a row into a request.
 //!
 //! For example, with `PATCH contacts/{id}`, the `id` column goes into the path, and the other columns become fields of the JSON
-//! body. A record is the object at the vendor that a row writes to, such as a contact.
+//! body.
 //!
 //! The *target* is the path and query as the user wrote them, with their placeholders. A row's *idempotency key* lets the proxy
 //! recognize the row when the import runs again.

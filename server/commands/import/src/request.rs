@@ -1,7 +1,6 @@
 //! The request of a row, with its idempotency key and its order.
 //!
-//! The proxy performs only one call for each idempotency key. A record is the object at the vendor that a row writes to, such as
-//! a contact. Writes to the same record must keep their order.
+//! The proxy performs only one call for each idempotency key. Writes to the same record must keep their order.
 //!
 //! An idempotency key comes from the row's request and the number of equal rows before it. If the user names an identifying column
 //! with `--key`, it comes from that column instead. It never depends on the row's number, so rows can be sorted, inserted and removed.

@@ -1,7 +1,4 @@
 //! `GET /_calls/backlogs`: how many calls wait, and when they will end.
-//!
-//! These are deferred calls, which the proxy stores and sends later. A dead letter is a call that the proxy has given up on, and
-//! keeps for a person to retry or cancel.
 
 use serde::{Deserialize, Serialize};
 

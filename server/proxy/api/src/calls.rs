@@ -1,7 +1,4 @@
 //! Single deferred calls. No type has a request's headers, because they hold credentials.
-//!
-//! A deferred call is a request that the proxy stores, acknowledges with 202, and sends to the vendor later. A dead letter is a
-//! call that the proxy has given up on, and keeps for a person to retry or cancel.
 
 use std::collections::BTreeMap;
 

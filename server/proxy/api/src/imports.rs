@@ -3,9 +3,6 @@
 //!
 //! The command sends a `HandOver` with one `Listed` for each call. The proxy replies with a `HandedOver`, which has one `Answer`
 //! for each call. If a stored call already has the same idempotency key, the answer describes that "earlier call".
-//!
-//! A "chain" is a sequence of calls that must be sent one after another, such as the writes to one record. A call is "superseded"
-//! if a retry could overwrite the data of a later call.
 
 use std::collections::BTreeMap;
 

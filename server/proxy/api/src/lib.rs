@@ -2,6 +2,8 @@
 //!
 //! A command may talk to an older or a newer proxy. So fields are never renamed, and a command ignores unknown fields. A field
 //! has a default only if a proxy may omit it. Times are strings in the form of RFC 3339.
+//!
+//! The heads of the crates `tollgate-store` and `tollgate-proxy` define the terms, such as *dead letter*, *chain* and *tenant*.
 
 pub mod backlogs;
 pub mod calls;

@@ -1,9 +1,6 @@
 //! The routes under `/_tenants`. No type has a secret.
 //!
-//! A tenant is a customer with its own vendor account. A template resource such as `hubspot/*` has one instance for each tenant,
-//! such as `hubspot/acme`.
-//!
-//! An OAuth grant is the access that an account has given, which the proxy keeps alive with a refresh token. The proxy suspends
+//! The proxy suspends
 //! refreshes if its database may be a copy, such as a restored backup: reusing an old refresh token can make the vendor revoke
 //! access.
 

@@ -1,6 +1,4 @@
 //! `GET /_upstreams/NAME`: the addresses whose calls `tollgate run` sends through the proxy.
-//!
-//! An upstream is a vendor's API as it is configured at the proxy.
 
 use serde::{Deserialize, Serialize};
 

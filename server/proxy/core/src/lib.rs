@@ -1,7 +1,19 @@
 //! A reverse proxy that acquires a permit for each call to a vendor. It is a client of the cluster, which keeps all counts, so a
 //! proxy can crash or restart safely.
 //!
-//! An *upstream* is the configuration for one vendor API. An *instance* is one vendor account behind it, such as a customer's.
+//! # Terms
+//!
+//! * An *upstream* is the configuration for one vendor API. Its *preset* is the built-in description of that vendor.
+//! * An *instance* is the resource whose limits apply to a call. An upstream has one, unless its resource is a *template* such as
+//!   `hubspot/*`. A tenant or an LLM model then takes the place of the `*`, as in `hubspot/4711`.
+//! * A *tenant* is a customer with its own vendor account. Its secrets are in files, unless it was *connected*: the `/_tenants`
+//!   API has put them into the *store*, the proxy's database.
+//! * A *key* names one of several credentials for a vendor account.
+//! * A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields.
+//! * A call reserves a *cost*, usually 1, on the limits that count requests, and an *amount* in each other unit (*dimension*),
+//!   such as LLM tokens.
+//!
+//! # Layers
 //!
 //! The modules are layers, and each imports only those before it:
 //!

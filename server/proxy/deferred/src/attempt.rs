@@ -1,6 +1,6 @@
 //! The task for one request to the vendor: it loads a deferred call or a batch of calls from the store, and makes one attempt.
 //!
-//! The task that sends a line spawns it. A *line* is a queue of deferred calls that wait for the same limits.
+//! The task that sends a line spawns it.
 
 use std::iter;
 

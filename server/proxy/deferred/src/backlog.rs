@@ -2,10 +2,6 @@
 //!
 //! `keep_refreshing_snapshot` periodically reads all lines from the store, and `sum` adds them up into a `Backlog` for each resource.
 //! Metrics and reports use the resulting `Snapshot`, so they never wait for the store.
-//!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *dead letter* is a call that has ended in the state
-//! `failed` or `unknown`. A *long limit* has a period of at least five minutes, such as a daily quota. An *open* call has not
-//! finished. An *upstream* is a vendor API that this proxy serves.
 
 use std::{
     cmp::Reverse,

@@ -1,7 +1,4 @@
 //! Decides what follows from an attempt of a batch, as [`crate::consequence`] does for a single call. It is a pure function.
-//!
-//! A *batch* is one request to the vendor that merges several deferred calls. A *line* is a queue of deferred calls that
-//! wait for the same limits.
 
 use tollgate_vendors::verdict::{Cause, Performed, Verdict};
 

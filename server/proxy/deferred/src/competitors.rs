@@ -1,6 +1,4 @@
 //! Estimates, for forecasts, how much a line is delayed by the other lines of the same resource.
-//!
-//! A *line* is a queue of deferred calls that wait for the same limits.
 
 use std::collections::HashMap;
 

@@ -2,11 +2,6 @@
 //!
 //! It has two inputs. The `Verdict` says whether the vendor has performed the call, and what caused a failure. The
 //! `FailureScope` says whether only this call fails or all calls do.
-//!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record. A *try* is an attempt that counts towards the call's retry limit, after which the
-//! call ends as a *dead letter*, in the state `failed` or `unknown`. Attempts that fail because of a rate limit or an outage do
-//! not count.
 
 use tollgate_client::Retries;
 use tollgate_store::State;

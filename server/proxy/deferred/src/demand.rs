@@ -1,6 +1,4 @@
 //! Describes how much of each limit a typical request of a line uses, so that forecasts need not read every stored call.
-//!
-//! A *line* is a queue of deferred calls that wait for the same limits.
 
 use serde::{Deserialize, Serialize};
 use tollgate_client::v1::Limit;

@@ -1,6 +1,6 @@
 //! The background work of a proxy that has a store: claiming lines, heartbeats, expiry, and shutdown.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. A proxy *claims* a line in the store, so that no other
+//! A proxy claims a line in the store, so that no other
 //! proxy sends it at the same time.
 
 use std::{

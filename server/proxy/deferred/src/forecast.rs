@@ -1,12 +1,11 @@
 //! Estimates when a deferred call will be sent, and warns about backlogs that are stuck, slow or about to use up a quota.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. Its *pace* is its measured throughput, in calls per
-//! second. The estimate is the later of two times: one computed from the limits, and one from the pace.
+//! The estimate is the later of two times: one computed from the limits, and one from the line's pace.
 //!
 //! Calls that are not deferred use the same limits, but only the pace reflects them. So the estimate ignores them for a line's
 //! first seconds, and is unknown if they leave the line no permits.
 //!
-//! A line's *demand* is the cost of one of its requests. A *long limit* has a period of at least 5 minutes, and is not counted
+//! A *long limit* has a period of at least 5 minutes, and is not counted
 //! by consumer or subject. Only for long limits does the estimate consider how much is left.
 
 use std::time::Duration;

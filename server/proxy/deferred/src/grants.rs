@@ -1,7 +1,4 @@
 //! Implements the proxy's `GrantTable` on top of the store, so that several proxies can share OAuth grants.
-//!
-//! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields. Its *record* holds these tokens
-//! in serialized form.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -1,8 +1,5 @@
 //! Decides whether a failure concerns only one call or all calls of its line.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record.
-//!
 //! A 401, 403, 302 or 503 does not say whether one record or the whole account is the problem, so this module compares calls. A
 //! failure concerns only one call if another call succeeds between two of its attempts. It concerns all calls if several
 //! different calls fail in a row. Rate limit responses are tracked separately from failures.
@@ -51,8 +48,7 @@ pub struct LineHistory<Id = CallId> {
     pub throttled_calls: ThrottledCalls<Id>,
     /// The pause that the line keeps even if it has no call left, and its end.
     kept_pause: Option<(Pause, BootInstant)>,
-    /// Counts probes, in order to pick them from different parts of the line. A *probe* is a single call that is sent to test
-    /// whether a failing line works again.
+    /// Counts probes, in order to pick them from different parts of the line.
     pub probes: usize,
     /// The requests that batches have saved, less the batches that the vendor has rejected.
     pub saved_requests: i64,

@@ -1,7 +1,6 @@
 //! Records in the store that a deferred call is about to be sent, so that a crash cannot cause an unnoticed duplicate.
 //!
-//! The proxy's sending code calls these hooks after it has got the permit, and again if the vendor has not performed the call. A
-//! *line* is a queue of deferred calls that wait for the same limits.
+//! The proxy's sending code calls these hooks after it has got the permit, and again if the vendor has not performed the call.
 
 use std::{iter, sync::Arc, time::Duration};
 

@@ -1,7 +1,15 @@
 //! Deferred calls: the proxy stores a call, responds with 202, and sends the call when its turn comes.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record. A *dead letter* is a call that has ended in the state `failed` or `unknown`.
+//! [`tollgate_store`] defines *queue*, *chain*, *dead letter*, *hold* and *problem*, and [`tollgate_proxy`] defines *upstream*,
+//! *tenant* and *grant*. This crate adds:
+//!
+//! * A *try* is an attempt that counts towards the call's retry limit, after which the call ends as a dead letter. Attempts that
+//!   fail because of a rate limit or an outage do not count.
+//! * A *probe* is a single call that is sent to test whether a failing queue works again.
+//! * A *batch* is one request to the vendor that merges several deferred calls.
+//! * The *viewer* is the sender of a request to the [`api`].
+//!
+//! A call takes these steps:
 //!
 //! 1. [`request`] reads the caller's headers, [`new_call`] gives the call its stored form, and [`accept`] stores it.
 //! 2. [`dispatch`] claims the lines that have work, and [`line`] keeps the first few calls of each line waiting for a permit.

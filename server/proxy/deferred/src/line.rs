@@ -1,10 +1,8 @@
-//! The task that sends the calls of one line. A *line* is a queue of deferred calls that wait for the same limits.
+//! The task that sends the calls of one line.
 //!
-//! A proxy *claims* a line in the store, spawns a task for each request, and *releases* the line when it is idle or must pause. A
-//! *probe* is a single call that is sent to test whether a failing line works again.
+//! A proxy claims a line in the store, spawns a task for each request, and releases the line when it is idle or must pause.
 //!
-//! A *request* carries one call, or a batch of merged calls. A line's `problem` is a code that says why it waits, such as
-//! `CREDENTIAL_REJECTED`. The code is empty if the line has no problem.
+//! A *request* carries one call, or a batch of merged calls.
 
 use std::{
     collections::{HashMap, HashSet},

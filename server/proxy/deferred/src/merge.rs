@@ -1,14 +1,13 @@
 //! Merges deferred calls into one request to a vendor's batch endpoint, sends it, and stores the next state of each call.
 //!
-//! The calls of a batch are its *members*. If the batch fails as a whole, all members go back to their *line* (their queue).
+//! The calls of a batch are its *members*. If the batch fails as a whole, all members go back to their line.
 //! Otherwise the response is split, and each member gets its own part. A member that the response does not mention is
 //! *unaccounted*.
 //!
-//! An *attempt* is one try to send a call. The type [`Attempt`] is the store's handle for changing a member's state during that
-//! try, whereas [`BatchAttempt`] only describes how the vendor responded to the whole batch.
+//! The type [`Attempt`] is the store's handle for changing a member's state during an attempt, whereas [`BatchAttempt`] only describes how the vendor responded to the whole batch.
 //!
 //! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which tells the line how
-//! to continue. A *pause* stops the line for some time, and a *hold* stops it until an operator resumes it.
+//! to continue.
 //!
 //! **Invariant:** a call's data is sent only after that call has been committed as `sending`. No step needs to be atomic across
 //! the batch, so a crash is recovered call by call.
@@ -36,7 +35,7 @@ use crate::{
 };
 
 /// Sends `first` in one batch with as many of the `others` as fit. The rest keep waiting. If no batch can be built,
-/// sends `first` alone. To *replay* a stored call is to send it, even for the first time.
+/// sends `first` alone.
 pub async fn replay(replayer: &Replayer, first: LoadedCall, others: Vec<LoadedCall>) -> Progress {
     // The first call decides the rule for merging. If any step fails, that call is sent alone and reports its own error.
     let Ok(LoadedRequest { head, body, token }) = first.request.clone() else {

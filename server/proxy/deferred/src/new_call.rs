@@ -1,7 +1,6 @@
 //! Converts an incoming call into the store's `NewCall`, and builds the error responses for calls that could not be stored.
 //!
-//! The store keeps each call in a *line*, a queue of calls that wait for the same limits. A *chain* is a sequence of writes that
-//! must be sent in order. A `Demand` is the cost of a request, and a `BatchPlan` says how to merge a call into a batch call.
+//! A `Demand` is the cost of a request, and a `BatchPlan` says how to merge a call into a batch call.
 
 use std::time::Duration;
 
@@ -128,7 +127,7 @@ fn line_labels(call: &Call) -> Result<LineLabels, Refusal> {
     })
 }
 
-/// Computes the hash by which the store splits calls into separate queues (lines), so that a stuck call does not
+/// Computes the hash by which the store splits calls into separate lines, so that a stuck call does not
 /// delay unrelated calls. It covers the values that select a limit, the vendor credential, the Tollgate token and the batch
 /// endpoint.
 fn partition(call: &Call, batch_plan: Option<&BatchPlan>, hash_key: &Key) -> i64 {

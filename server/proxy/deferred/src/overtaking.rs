@@ -1,6 +1,6 @@
 //! Decides when later calls of a chain may overtake a first call that keeps failing.
 //!
-//! A *chain* is a sequence of writes that must be sent in order, such as the updates of one record. One bad call would block its
+//! One bad call would block its
 //! chain forever, and only sending another call can show whether the vendor works.
 //!
 //! In a *round*, the next calls are tried one after another. If one succeeds, the overtaken calls fail permanently. That is a

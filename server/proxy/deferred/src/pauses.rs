@@ -1,7 +1,6 @@
 //! Says whether a line is paused, and why.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. The store has two codes for it: a `hold` lasts until an
-//! operator resumes the line, while a `problem` ends once calls get through again. Waiting for a rate limit is stored as a
+//! Waiting for a rate limit is stored as a
 //! problem, but is not shown as a pause.
 
 use tollgate_proxy::Reason;

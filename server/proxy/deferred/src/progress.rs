@@ -1,7 +1,4 @@
 //! The messages from the calls of a line to the task that sends the line.
-//!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Makes one attempt of a stored call, and stores the call's next state.
 //!
-//! To *replay* a call is to rebuild its request, and send it through the same code as a *direct* call, which is not deferred. A
-//! *line* is a queue of deferred calls that wait for the same limits.
+//! To *replay* a call is to rebuild its request, and send it through the same code as a *direct* call, which is not deferred. Even its first attempt is a replay.
 //!
 //! An attempt has three results: the call's `NextState`, the `Outcome` that is stored for the caller, and the `Progress` that
 //! is reported to the line. A failed write may *step aside*: it lets the next write go first, which would otherwise wait for it.

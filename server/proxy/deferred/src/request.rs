@@ -1,6 +1,4 @@
 //! Reads whether and how a caller defers its call, and converts a request to its stored form and back.
-//!
-//! A stored call waits in a queue, its *line*. `LineLabels` are that line's team, upstream, resource, consumer and priority.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
@@ -77,7 +75,7 @@ impl Deferral {
         })))
     }
 
-    /// Identifies the call's *chain*: calls with the same hash are sent one at a time, in order. `None` if the call is unordered.
+    /// Identifies the call's chain: calls with the same hash are sent one at a time, in order. `None` if the call is unordered.
     ///
     /// By default, the writes of one subject to one path form a chain. Reads, calls that create a record and calls with metered
     /// usage are unordered. The route or the `Tollgate-Order` header can override this.

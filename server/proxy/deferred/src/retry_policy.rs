@@ -1,8 +1,7 @@
 //! Decides what happens to a deferred call after an attempt: its next state, its retry delay, and whether its line pauses.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. This module updates the line's history of successes and
-//! failures, lets [consequence](crate::consequence) choose the action, and computes the delays. A *try* is a failed attempt that
-//! counts towards the call's retry limit. A *chain* is a sequence of writes that must be sent in order.
+//! This module updates the line's history of successes and
+//! failures, lets [consequence](crate::consequence) choose the action, and computes the delays.
 
 use std::time::Duration;
 

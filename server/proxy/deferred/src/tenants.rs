@@ -1,8 +1,6 @@
 //! Keeps the proxy's copy of the tenants current, and pauses the calls of tenants whose credential is missing.
 //!
-//! A *tenant* is a customer with its own vendor account. Its resource, such as `hubspot/4711`, is an *instance* of the template
-//! `hubspot/*`. A tenant is *connected* by putting its secrets into the *store*, the database that the proxies share. Without
-//! stored secrets, the proxy uses the tenant's *credential files*, at a configured path such as `tenants/{tenant}`.
+//! Without stored secrets, the proxy uses the tenant's *credential files*, at a configured path such as `tenants/{tenant}`.
 //!
 //! Each change to a tenant has a version, which is also reported to the cluster. If the store is restored from a backup, the
 //! cluster's higher version reveals that a change was *lost*. The tenant is then suspended, because its restored secrets may
@@ -214,8 +212,7 @@ impl Deferred {
         Ok(())
     }
 
-    /// Pauses (*holds*) the lines whose tenant has neither stored secrets nor a credential file. A *line* is a queue of deferred
-    /// calls. An operator must resume it, because a credential file that appears later may belong to another customer.
+    /// Holds the lines whose tenant has neither stored secrets nor a credential file. An operator must resume them, because a credential file that appears later may belong to another customer.
     pub(crate) async fn hold_lines_without_credential(
         &self,
         context: &Context,

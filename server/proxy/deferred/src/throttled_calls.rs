@@ -1,5 +1,4 @@
-//! Remembers the unfinished calls of a line that the vendor has rate-limited. A *line* is a queue of deferred calls that
-//! wait for the same limits.
+//! Remembers the unfinished calls of a line that the vendor has rate-limited.
 //!
 //! A vendor may have a limit for each record or recipient. So at first only the throttled call waits, and untried calls go before
 //! it. The cluster delays all calls only if the next call is throttled too. A write that must keep its order cannot be passed, so a

@@ -1,5 +1,4 @@
-//! Finds the upstream (the proxy's configuration for a vendor) to which a line's calls are sent. A *line* is a queue of deferred
-//! calls that wait for the same limits.
+//! Finds the upstream to which a line's calls are sent.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! The flags for deferred calls, and the opening of their store.
-//!
-//! A *deferred call* is a request that the proxy stores, and sends once the limits allow it. If it fails, or its outcome is
-//! unknown, it is kept as a *dead letter*.
 
 use std::{
     ffi::OsStr,

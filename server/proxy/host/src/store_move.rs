@@ -1,6 +1,6 @@
 //! Moves the store and the OAuth grants of a stopped proxy to PostgreSQL.
 //!
-//! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields. With SQLite, grants are files in
+//! With SQLite, grants are files in
 //! the proxy's state directory, so they are moved in a separate step.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The default of `--keep-dead-letters`. The move needs it because it opens the new store, which turns the writes that were in
-/// flight into *dead letters*: calls that are kept for an operator to check and retry.
+/// flight into dead letters.
 const KEEP_DEAD_LETTERS: Duration = Duration::from_secs(30 * 86_400);
 
 /// The arguments of `tollgate store move`.

@@ -1,8 +1,5 @@
 //! Stores new calls: finds repeated idempotency keys, enforces the bounds, and puts each call into its line and chain.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record.
-//!
 //! Lines with equal labels (team, upstream, resource, consumer and priority) form a *family*, with one line for each
 //! [`NewCall::partition`]. For example, a job's calls for two users get two lines, so that one user's limit does not delay the other.
 

@@ -4,11 +4,7 @@
 //! loaded. It stores the task's random id, and only that task can end the attempt. So a task whose commit has failed, or whose
 //! proxy was wrongly declared dead, cannot undo another task's work. Every step may be repeated after an error.
 //!
-//! A task loads a call, begins the [`Attempt`], sends the request, and then finishes the call or puts it back into its *line*
-//! (its queue). Each of these changes is a [`Step`], which the writer checks and commits.
-//!
-//! A *chain* is a sequence of writes that must be sent in order.
-//! The columns `seq` and `nonce` together are the call's id.
+//! A task loads a call, begins the [`Attempt`], sends the request, and then finishes the call or puts it back into its line. Each of these changes is a [`Step`], which the writer checks and commits.
 
 use std::{iter, time::Duration};
 

@@ -1,7 +1,4 @@
 //! The row that tracks one deferred call, without its request and its result.
-//!
-//! Each call waits in a queue, its *line*. It may also be part of a *chain*: writes that must reach the vendor in order.
-//! A call is *blocked* while it waits for another write of its chain.
 
 use crate::{
     CallId, CallbackState, LineId, Millis, Result, State,

@@ -1,7 +1,7 @@
 //! A write transaction. Every change to a stored call goes through it, because such a change affects other rows too:
 //!
-//! * The call's *line* (its queue) and its team keep counts of their calls.
-//! * If the call is part of a *chain* of ordered writes, the next write is `blocked` until this call has finished.
+//! * The call's line and its team keep counts of their calls.
+//! * If the call is part of a chain, the next write is `blocked` until this call has finished.
 //!   As an exception, a later write may *overtake* a failing write: it is tried ahead of its turn.
 //!
 //! [`Change::save`] writes the call's row at once, and only notes these effects. [`Change::apply_side_effects`] applies them

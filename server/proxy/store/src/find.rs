@@ -1,11 +1,8 @@
 //! Reads and decrypts stored calls: their records, bodies and results.
 //!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record. A call is *open* until it has finished. Its request and result are stored *sealed*,
-//! which means encrypted, and `Key::open` and `open_outcome` decrypt them.
+//! A call's request and result are stored sealed, and `Key::open` and `open_outcome` decrypt them.
 //!
-//! The columns `seq` and `nonce` are the two parts of a [`CallId`]. A call's *head* is its request without the body. `look_up`
-//! runs a query once for each list of values (a *run*), and returns at most one row for each.
+//! The columns `seq` and `nonce` are the two parts of a [`CallId`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

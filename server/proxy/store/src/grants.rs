@@ -1,6 +1,6 @@
 //! Keeps OAuth grants in PostgreSQL, and lets only one task among all proxies refresh a grant at a time.
 //!
-//! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields. The lock is a set of columns in
+//! The lock is a set of columns in
 //! the grant's row, because a connection pooler would not allow a transaction to stay open during a refresh.
 //!
 //! The lock has no timeout, because its holder may already have used a single-use refresh token. Another proxy takes it over only

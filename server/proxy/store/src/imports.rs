@@ -1,8 +1,7 @@
 //! Keeps an import's results and idempotency keys past their normal expiry, so that a second run can skip the input that was
 //! already sent.
 //!
-//! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may span several lines
-//! (queues of calls), and ends when all its calls have finished. When one of its calls is finally erased, the idempotency key
+//! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may span several lines, and ends when all its calls have finished. When one of its calls is finally erased, the idempotency key
 //! moves to `tollgate_keys`.
 
 use std::{collections::BTreeMap, time::Duration};

@@ -19,9 +19,9 @@ pub struct ExistingCall {
     pub state: State,
     /// The call's consumer.
     pub consumer: String,
-    /// The call's line (its queue), or 0 if the call is erased.
+    /// The call's line, or 0 if the call is erased.
     pub line: LineId,
-    /// The chain that the call is known to belong to, which is a sequence of writes that must keep their order.
+    /// The chain that the call is known to belong to.
     pub chain: Option<i64>,
     /// Whether the call must not be retried, because its import has run again and may have newer data.
     pub is_superseded: bool,

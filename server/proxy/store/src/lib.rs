@@ -1,13 +1,23 @@
-//! The durable backlog of deferred calls, in SQLite or PostgreSQL. A *deferred call* is an HTTP request that the proxy stores,
-//! and sends to the vendor once the limits allow it.
+//! The durable backlog of deferred calls, in SQLite or PostgreSQL.
 //!
 //! ```text
 //! accept → blocked → waiting ⇄ sending → succeeded, failed or unknown → erased
 //!             └─────────┴→ cancelled
 //! ```
 //!
-//! * [`accept`] stores calls. Calls that wait for the same limits form a *line*. Writes that must keep their order form a *chain*,
-//!   and only the first call of a chain is not `blocked`.
+//! # Terms
+//!
+//! * A *deferred call* is an HTTP request that the proxy stores, and sends to the vendor once the limits allow it. It is *open*
+//!   until it has finished.
+//! * A *queue* is a [`CallQueue`]. A *problem* pauses it for a time, and a *hold* stops it until an operator resumes it.
+//! * A *chain* is a sequence of writes that must be sent in order, such as the updates of one record. Only its first open call is
+//!   not `blocked`.
+//! * A *dead letter* is a call that has ended as `failed` or `unknown`. It is kept so that an operator can retry it.
+//! * A *tenant* is a customer with its own vendor account, and a *grant* is one OAuth authorization.
+//!
+//! # Modules
+//!
+//! * [`accept`] stores calls.
 //! * [`lines`] lets one proxy at a time claim a line, and [`attempt`] records each attempt to send a call.
 //! * [`overtake`] tries the next call of a chain if the first call keeps failing, to tell a faulty call from a failing vendor.
 //! * [`callbacks`] keeps the results that are still to be delivered.

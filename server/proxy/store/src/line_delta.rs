@@ -1,4 +1,4 @@
-//! Sums up how a transaction changes the counts of one line (a queue of deferred calls), and writes the sums.
+//! Sums up how a transaction changes the counts of one line, and writes the sums.
 //!
 //! This also maintains the line's *pace*, or throughput: `paced` calls have finished since `pace_since`.
 

@@ -1,8 +1,6 @@
-//! Reads lines, and assigns each line to one proxy at a time. A *line* is a queue of stored calls that wait for the same limits.
+//! Reads lines, and assigns each line to one proxy at a time.
 //!
-//! A proxy *claims* a line, sends the calls that are *due* (not waiting for a retry delay), and then *releases* the line. Two
-//! things stop a line. A *problem*, such as an unreachable vendor, pauses it for a time. A *hold* stops it until an operator
-//! resumes it.
+//! A proxy *claims* a line, sends the calls that are *due* (not waiting for a retry delay), and then *releases* the line.
 //!
 //! In the SQL:
 //!

@@ -1,7 +1,4 @@
 //! The calls and lines that the store keeps.
-//!
-//! A *call* is a deferred HTTP request to a vendor. A *line* is a queue of stored calls that wait for the same limits. A *dead
-//! letter* is a call that has failed or whose outcome is unknown. It is kept so that an operator can retry it.
 
 use std::{
     fmt,
@@ -199,7 +196,7 @@ impl LineLabels {
     }
 }
 
-/// Calls that wait for the same limits.
+/// Deferred calls that wait for the same limits. The schema calls this a `line`, and the manual a send queue.
 #[derive(Clone, Debug)]
 pub struct Line {
     /// The line's id.

@@ -1,7 +1,4 @@
 //! The input of `Store::accept`: a deferred HTTP request, and everything that decides how it is queued, ordered and deduplicated.
-//!
-//! A *line* is a queue of stored calls that wait for the same limits. A *chain* is a sequence of writes that must reach the
-//! vendor in order.
 
 use bytes::Bytes;
 

@@ -1,5 +1,4 @@
-//! Retries and cancels stored calls at an operator's request. A *dead letter* is a call that has failed or whose outcome is
-//! unknown. A *line* is the queue that a call waits in. A `Change` is an open write transaction.
+//! Retries and cancels stored calls at an operator's request.
 
 use crate::{
     CallId, CallbackState, LineLabels, Outcome, Result, State, Store,

@@ -1,5 +1,4 @@
-//! Keeps one failing write from blocking its chain forever. A *chain* is a sequence of writes that must reach the vendor in
-//! order.
+//! Keeps one failing write from blocking its chain forever.
 //!
 //! Suppose that write A keeps failing, and write B waits behind it. Either A is faulty, or the vendor would reject any call. To
 //! find out, A *steps aside*: it stores its last response and becomes `blocked`, and B *overtakes* it. B may step aside for C in
@@ -31,7 +30,7 @@ impl Change<'_> {
     /// Blocks the failing `call`, and lets the next call of its chain go first. `after` is the row to save for `call`, and
     /// `ending` is the result that it keeps if it ends as failed.
     ///
-    /// Returns false, and changes nothing, if there is no next call, if the next call is in another line (queue), or if
+    /// Returns false, and changes nothing, if there is no next call, if the next call is in another line, or if
     /// `needs_repeatable` is set and the next call is not safe to repeat.
     pub fn step_aside(
         &mut self,

@@ -1,11 +1,11 @@
-//! Pauses and resumes lines at an operator's request. A *line* is a queue of stored calls that wait for the same limits.
+//! Pauses and resumes lines at an operator's request.
 //!
-//! A line's *hold* says why a person must resume it, such as `PAUSED` or `RESTORED`, and is empty otherwise. A pause sets the
+//! A pause sets the
 //! hold of the matching lines. It must also apply to lines that are created later, so each pause or resume command is stored as
 //! an *order*. The newest order that matches a new line decides whether it starts paused. Only an administrator's
 //! order ends an administrator's pause.
 //!
-//! A proxy also pauses a line by itself, for a time, if the line has a *problem* such as an unreachable vendor.
+//! A proxy also pauses a line by itself, for a time, if the line has a problem such as an unreachable vendor.
 
 use minicbor::{Decode, Encode};
 use tollgate_model::{ResourceName, ResourcePattern, glob::matches};

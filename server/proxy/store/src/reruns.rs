@@ -4,7 +4,7 @@
 //! back old data. Such a call is *superseded*, and is never retried.
 //!
 //! Here, a *write* is a call that is unfinished or [may have written](CallRow::may_have_written). The writes to one vendor record
-//! form a *chain*, whose index has only calls with an idempotency key. So a write without one has a placeholder. When
+//! form a chain, whose index has only calls with an idempotency key. So a write without one has a placeholder. When
 //! the writes of an import expire, their keys move from `tollgate_calls` to `tollgate_keys`, so queries read both tables.
 //! The indexes on chains leave out chain 0, which means "no chain", so a query must say `chain <> 0` to use them.
 
@@ -32,7 +32,7 @@ pub struct LaterWrites {
 pub struct ChainedCall {
     /// The call.
     pub id: CallId,
-    /// The call's line, which is the queue that it waits in.
+    /// The call's line.
     pub line: LineId,
 }
 

@@ -1,6 +1,6 @@
 //! Pages through the ids of the calls that match a filter, from the oldest or the newest end.
 //!
-//! A scan first notes the matching lines (queues of calls) and the range of sequence numbers. Each page then shrinks that range
+//! A scan first notes the matching lines and the range of sequence numbers. Each page then shrinks that range
 //! from one end, so no call is returned twice, and calls that are accepted later are left out.
 
 use std::{collections::BTreeSet, sync::Arc};

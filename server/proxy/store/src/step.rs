@@ -7,8 +7,7 @@
 //! * [`record_optimistically`] predicts the row, which saves a round trip. With PostgreSQL, the writer tries it first if the steps
 //!   [`are_predictable`]. A wrong prediction fails the transaction, and the writer falls back to [`record`].
 //!
-//! No attempt begins while the call's *line* (its queue) is *held* for an operator. A *chain* is a sequence of writes that must
-//! be sent in order.
+//! No attempt begins while the call's line is held for an operator.
 
 use std::collections::BTreeSet;
 

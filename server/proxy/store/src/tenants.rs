@@ -1,9 +1,6 @@
 //! Keeps the tenants that are connected and removed at run time, and erases the calls of a removed tenant.
 //!
 //! Each proxy keeps a copy of the table. It reads the rows with higher versions than it knows, and confirms the last version.
-//!
-//! A *tenant* is a customer with its own vendor credentials, such as `hubspot/acme`. A *line* is a queue of stored calls that
-//! wait for the same limits.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -18,7 +15,7 @@ use crate::{
     sql::{Database, values},
 };
 
-/// The [hold](crate::Line::hold) of a line whose tenant had no credential. A *hold* stops a line until an operator resumes it.
+/// The [hold](crate::Line::hold) of a line whose tenant had no credential.
 pub const NO_CREDENTIAL: &str = "NO_CREDENTIAL";
 
 /// The most tenants, including removed ones.

@@ -1,7 +1,6 @@
 //! Keeps track of the running proxies, recovers the calls of those that have died, and erases expired calls.
 //!
-//! A proxy counts as alive while it has a row in `tollgate_proxies`. A *line* is a queue of stored calls that wait for the same
-//! limits. At most one proxy owns a line.
+//! A proxy counts as alive while it has a row in `tollgate_proxies`. At most one proxy owns a line.
 //!
 //! | in the SQL | meaning |
 //! |---|---|

@@ -4,7 +4,7 @@
 //! This module replaces only the gRPC call of one try. Deadlines, retries and failover stay in `attempt.rs`. A try is sent as a
 //! unary call if few tries are in flight, if the first stream is still opening, or if no stream can be opened.
 //!
-//! Each *traffic class* (queued requests, immediate requests, and control calls such as releases) has its own connection, and so
+//! Each [`TrafficClass`] has its own connection, and so
 //! its own streams. `Calls` tracks the open calls of one stream, and `Messages` is the channel of its outgoing messages.
 
 mod calls;

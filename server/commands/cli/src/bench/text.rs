@@ -1,7 +1,4 @@
 //! Formats a benchmark report as text.
-//!
-//! A side is a server under test. The floor is a baseline gRPC server that does no work. A closed loop keeps a fixed number of
-//! calls in flight, and an open loop starts calls at a fixed rate.
 
 use std::{fmt::Write, time::Duration};
 

@@ -1,7 +1,4 @@
 //! `tollgate calls`: operates the deferred calls of a proxy, through its routes under `/_calls`.
-//!
-//! A deferred call is a request that the proxy stores, and sends when the vendor's limits allow it. A backlog is the
-//! queue of such calls for one resource and consumer. A dead letter is a call that has failed or has an unknown outcome.
 
 pub(super) mod client;
 mod export;

@@ -1,4 +1,4 @@
-//! Formats deferred calls (requests that the proxy stores and sends later) and backlogs (their statistics) as text.
+//! Formats deferred calls and backlogs as text.
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! `tollgate calls watch`: a progress bar and the expected end, until no call waits.
-//!
-//! A backlog is the proxy's statistics of a group of deferred calls. Its open calls have yet to finish, and its dead letters have
-//! failed or have an unknown outcome.
 
 use std::{
     collections::BTreeSet,

@@ -7,8 +7,6 @@
 //! 3. [`questions`] asks the user where the facts do not decide.
 //! 4. [`send`] submits the rows, and [`wait`]s for their calls.
 //! 5. [`report`] writes the results, and [`summary`] counts them.
-//!
-//! A deferred call is a request that the proxy stores, and sends when the vendor's limits allow it.
 
 mod args;
 mod call_result;

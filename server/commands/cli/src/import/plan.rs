@@ -1,7 +1,7 @@
 //! The outcome of a [survey](super::survey): what happens to each row.
 //!
 //! The survey compares the input of `tollgate import` with earlier runs. An import is identified by its consumer name, such as
-//! `import/leads`. A call is a row's request as the proxy stores it, and a key is that call's idempotency key.
+//! `import/leads`.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //! of risk. The answer comes from a flag such as `--yes`, or from the terminal.
 //!
 //! The [`Plan`] has an entry for each row. A risky entry has a *doubt*: its [`Risk`], and a safe action in place of sending it.
-//! In the texts, a row is *handed over* when the proxy has stored its call, and a *key* is that call's idempotency key.
+//! In the texts, a row is *handed over* when the proxy has stored its call.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,5 @@
 //! `tollgate resource apply`: makes the cluster's resources match a file. It skips resources that already match, so it is safe
 //! to run again, for example after a partial failure.
-//!
-//! A template such as `hubspot/*` defines limits for all matching names, which are its instances. An override is a separate
-//! definition for one such name.
 
 use std::{collections::BTreeSet, path::PathBuf, process::ExitCode};
 

@@ -1,7 +1,6 @@
 //! `tollgate resource pause`, `resume` and `key`.
 //!
-//! A key is one of the resource's vendor credentials. A template such as `hubspot/*` defines limits for all matching names,
-//! which are its instances. Only a template has `Resource::instances`. An override is a matching name with its own definition.
+//! Only a template has `Resource::instances`.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! Carries out the changes of `tollgate resource apply`, in an order that refills no quota.
 //!
-//! A template such as `hubspot/*` defines limits for all matching names, which are its instances. An override is a separate
-//! definition for one such name. The most specific definition applies, so each change can move instances between definitions.
+//! The most specific definition applies, so each change can move instances between definitions.
 
 use std::{cell::Cell, cmp::Reverse, collections::BTreeMap, future::ready};
 

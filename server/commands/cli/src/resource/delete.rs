@@ -1,7 +1,6 @@
 //! `tollgate resource delete`, and what a deletion means for templates, overrides and instances.
 //!
-//! A template such as `hubspot/*` defines limits for all matching names, which are its instances. An override is a separate
-//! definition for one such name. `Resource::instances` is set only for a template, and `Resource::template` only for an
+//! `Resource::instances` is set only for a template, and `Resource::template` only for an
 //! instance.
 
 use serde_json::json;

@@ -1,6 +1,6 @@
 //! `tollgate resource list`.
 //!
-//! A template such as `hubspot/*` defines limits for all matching names, which are its instances. They are summarised under
+//! Instances are summarised under
 //! their template, unless `--instances` is given.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,4 @@
 //! Formats the budgets and consumers of a resource as tables.
-//!
-//! A consumer is a workflow or service that makes calls. A budget gives some consumers a share of a limit: they can use at most
-//! its ceiling, and its reserve is kept for them.
 
 use tollgate_client::v1::{BudgetFigures, BudgetUse, ConsumerFigures, GetResourceUsageResponse};
 

@@ -1,6 +1,6 @@
 //! Summarises the state of a resource in a few words: the restrictions that operators and vendor responses have put on it.
 //!
-//! A key is one of the resource's vendor credentials. *Paced* means that the rate is temporarily reduced. *Tightened* means
+//! *Tightened* means
 //! that a limit was lowered because the vendor reported a smaller amount.
 
 use std::time::Duration;

@@ -1,6 +1,4 @@
 //! The text and notes that the `resource` commands print about templates and their instances.
-//!
-//! A template such as `hubspot/*` defines limits for all matching names, which are its instances.
 
 use tollgate_client::{
     Client, Error,

@@ -1,7 +1,4 @@
 //! The tables of `tollgate top` as text, for the screen and for pipes.
-//!
-//! Deferred calls are calls that a proxy has stored to send later. An import is a group of deferred calls that `tollgate
-//! import` has made from the rows of a file.
 
 use tollgate_client::v1::{GetOverviewResponse, GrantState, ProxyOverview, ResourceOverview};
 use tollgate_presentation::{

@@ -1,7 +1,6 @@
 //! Draws the live view of `tollgate top`.
 //!
-//! From top to bottom: the header, the resources, an explanation of the selected resource, the deferred calls (which proxies
-//! have stored to send later, such as the rows of an import), the proxies, and a footer with key hints.
+//! From top to bottom: the header, the resources, an explanation of the selected resource, the deferred calls, the proxies, and a footer with key hints.
 
 use ratatui::{
     Frame,

@@ -1,6 +1,4 @@
 //! Defines the upstreams' resources, for the commands that run their own cluster: `tollgate up` and `dev`.
-//!
-//! An upstream is a vendor that the proxy forwards calls to. Its resource holds the limits for those calls.
 
 use std::{collections::BTreeSet, path::Path};
 

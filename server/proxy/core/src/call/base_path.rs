@@ -2,7 +2,7 @@
 //!
 //! For example, the base path of `/hubspot/acme/tollgate-priority=low/crm/v3` is everything before `/crm/v3`.
 //!
-//! It has up to three parts. The prefix `/hubspot` selects the upstream, which is a configured vendor API. The tenant `acme`
+//! It has up to three parts. The prefix `/hubspot` selects the upstream. The tenant `acme`
 //! selects a customer's account, if the upstream serves several. A setting such as `tollgate-priority=low` stands for the header
 //! of the same name, for tools that can set a base URL but no headers.
 

@@ -1,7 +1,5 @@
 //! Parses a request's method, URL and headers. The result does not depend on the resource's definition, which may change while
 //! the call waits.
-//!
-//! An upstream is a configured vendor API. A `Refusal` is an error response from the proxy itself.
 
 use http::{HeaderMap, Method, StatusCode, Uri, header::HOST, request::Parts};
 use percent_encoding::percent_decode_str;

@@ -1,7 +1,7 @@
 //! Reports to the cluster which cached responses are stale, and remembers whether any proxy caches at all.
 //!
-//! Each reply says whether any proxy caches the responses of the instance (the resource that a call counts on). The answer is
-//! kept in `instance.readers.presence`, where a *reader* is a proxy that caches. While it is `Absent`, writes skip their reports.
+//! Each reply says whether any proxy caches the responses of the instance. The answer is
+//! kept in `instance.readers.presence`. While it is `Absent`, writes skip their reports.
 
 use std::{sync::Arc, time::Duration};
 

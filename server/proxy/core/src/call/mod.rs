@@ -1,7 +1,4 @@
 //! A caller's parsed and validated request: the request to send to the vendor, and the parameters of its permit.
-//!
-//! An upstream is a configured vendor API, and a definition holds a resource's limits as the cluster has them. A `Refusal` is an
-//! error response from the proxy itself.
 
 mod base_path;
 pub mod batch;

@@ -1,9 +1,6 @@
 //! Derives the parameters of a call's permit request. Its labels come from [`labels`](super::labels).
 //!
-//! A call reserves a *cost* on the limits that count requests, and an *amount* in each other unit (*dimension*), such as credits.
 //! A search may reserve a cost of 1 and an amount of 50 credits. Its response may then state what the vendor really charged.
-//!
-//! An `Instance` is the proxy's state for the called resource, and an `Upload` is the request's body.
 
 use std::sync::Arc;
 

@@ -1,7 +1,4 @@
 //! The proxy's configuration: process-wide settings, and the upstreams from the command line and the configuration file.
-//!
-//! An upstream is a vendor API that the proxy serves. Its preset is the built-in description of that vendor. A tenant is a
-//! customer with its own account there.
 
 mod credential;
 mod selector;

@@ -1,6 +1,5 @@
 //! What selects the instance of a template: the tenant in the call's path, the call's LLM model, or both.
 //!
-//! A template is a resource such as `hubspot/*`. A call for the tenant (customer) `acme` counts on its instance `hubspot/acme`.
 //! `Selector` is the configured rule, and `Selection` holds the values from one call.
 
 use std::borrow::Cow;

@@ -1,7 +1,6 @@
 //! A tenant of a template, and the secrets with which it was connected at run time.
 //!
-//! A tenant is one customer of a template resource, such as `acme` for `hubspot/*`. Its secrets come from files, unless it was
-//! "connected", which means that they were submitted through the proxy's API and saved in its store.
+//! A tenant's secrets come from files, unless it was connected.
 
 use std::{collections::BTreeMap, time::SystemTime};
 

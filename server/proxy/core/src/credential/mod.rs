@@ -1,7 +1,6 @@
 //! The vendor's credentials that the proxy adds to calls, one for each key of the resource.
 //!
-//! A key is the name of one of several credentials for a vendor account. A credential is a fixed secret, or an OAuth
-//! authorization (a "grant") that yields access tokens. A tenant is a customer with credentials of its own.
+//! A credential is a fixed secret, or an OAuth grant that yields access tokens.
 
 mod mask;
 mod oauth;

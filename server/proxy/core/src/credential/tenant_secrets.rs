@@ -1,4 +1,4 @@
-//! Decides whether a tenant (a customer with its own vendor account) has secrets that the proxy may use.
+//! Decides whether a tenant has secrets that the proxy may use.
 
 use ring::digest::{SHA256, digest};
 use tollgate_net::secret::Secret;

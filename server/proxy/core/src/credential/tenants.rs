@@ -1,7 +1,6 @@
-//! This proxy's in-memory copy of the tenants in its store (database).
+//! This proxy's in-memory copy of the tenants in its store.
 //!
-//! A tenant is a customer with its own vendor account, such as `4711` under the template `hubspot/*`. Tenants can be *connected*
-//! (given credentials) or removed while the proxy runs. Each such change gets a higher version number.
+//! Tenants can be connected or removed while the proxy runs. Each such change gets a higher version number.
 
 use std::{
     collections::HashMap,
@@ -16,7 +15,7 @@ use parking_lot::RwLock;
 use super::Owner;
 use crate::config::Tenant;
 
-/// The tenants in the store, by the name of their instance, which is the tenant's own resource, such as `hubspot/4711`.
+/// The tenants in the store, by the name of their instance, such as `hubspot/4711`.
 #[derive(Default)]
 pub struct Tenants {
     by_instance: RwLock<HashMap<String, Arc<Tenant>>>,

@@ -1,10 +1,8 @@
 //! One attempt of a call: gets a permit, sends the request, judges the result, and releases the permit if the attempt has failed.
 //!
-//! Some failures can be fixed at once with a new permit, a new OAuth access token, or another key (one of the resource's vendor
-//! credentials). The attempt then returns `Attempt::RetryAfter`. [`retry::decide`] chooses what follows a failure.
+//! Some failures can be fixed at once with a new permit, a new OAuth access token, or another key. The attempt then returns `Attempt::RetryAfter`. [`retry::decide`] chooses what follows a failure.
 //!
-//! A `Ticket` holds the attempt's permit. A `Refusal` is an error of the proxy itself, whereas `Verdict::REFUSED` means that the
-//! vendor has rate-limited the call. Large futures are boxed, so that a waiting call holds only the memory of its current step.
+//! Large futures are boxed, so that a waiting call holds only the memory of its current step.
 
 use std::{sync::Arc, time::Duration};
 

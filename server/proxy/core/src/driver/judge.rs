@@ -1,8 +1,6 @@
 //! Classifies the vendor's response to one attempt, and updates the metrics and the OAuth state accordingly.
 //!
 //! For example, a 401 fails the attempt and marks its access token as rejected, so that the next attempt gets a new token.
-//!
-//! A *grant* here is the proxy's OAuth permission to act for one user or client. It holds the current access token.
 
 use http::Response;
 use tollgate_client::Observation;

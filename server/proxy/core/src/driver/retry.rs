@@ -38,7 +38,7 @@ pub struct Situation {
     pub similar_calls_succeed: bool,
     /// Whether the resource's retry budget is spent.
     pub is_over_budget: bool,
-    /// How long the cluster holds the calls of the key.
+    /// How long the cluster pauses the calls of the key.
     pub held_for: Option<Duration>,
     /// How much longer the call may wait.
     pub time_left: Duration,

@@ -13,7 +13,7 @@ use super::{
     reason::Reason,
 };
 
-/// The `Retry-After` of a call for which the cluster cannot create an instance (one customer's copy of a template resource).
+/// The `Retry-After` of a call for which the cluster cannot create an instance.
 /// It is long, because room appears only when another instance has been idle for a while.
 const INSTANCE_WAIT: Duration = Duration::from_secs(60);
 

@@ -4,7 +4,7 @@
 //! urgent `Finding`s to the cluster at once, and finally releases the permit with the real amounts from the `Settlement`.
 //!
 //! An `Answer` is a response in the form in which it is sent to the cluster. A *refusal* is a rate limit error, and *figures* are
-//! the vendor's numbers about its limits, such as the points that remain. The vendor's *preset* says where to find all these.
+//! the vendor's numbers about its limits, such as the points that remain. The vendor's preset says where to find all these.
 
 mod settle;
 

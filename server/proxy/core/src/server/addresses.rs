@@ -1,7 +1,5 @@
 //! Serves `GET /_upstreams/RESOURCE`, which lists the vendor URLs that an upstream replaces. `tollgate run` uses the list to
 //! decide which requests of a program to send through the proxy.
-//!
-//! A *template* such as `hubspot/*` stands for many resources. A *tenant* (customer) or an LLM model takes the place of the `*`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! The proxy's readiness and health checks.
 //!
-//! The proxy is *ready* if it can serve any of its upstreams (the configured vendor APIs), and *healthy* if all of them work.
+//! The proxy is *ready* if it can serve any of its upstreams, and *healthy* if all of them work.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! The proxy's entry point, which rejects malformed requests and routes the others to their upstream.
 //!
-//! An *upstream* is one configured vendor API, and `Instances` holds it together with the resources that it serves. The
+//! `Instances` holds an upstream together with the resources that it serves. The
 //! [`Extension`] lets a crate above this one add routes and take over calls, such as deferred calls.
 
 mod addresses;

@@ -1,6 +1,6 @@
 //! The proxy's periodic work: refreshing its upstreams, and reporting its status to the cluster.
 //!
-//! An *upstream* is a configured vendor API. A *grant* here is an OAuth grant, not a granted permit. `Proxy::extension` has the
+//! `Proxy::extension` has the
 //! hooks through which a higher crate adds deferred calls.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};

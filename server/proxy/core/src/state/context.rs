@@ -1,4 +1,4 @@
-//! The state that all upstreams of a proxy share. An *upstream* is one configured vendor API.
+//! The state that all upstreams of a proxy share.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,7 @@ pub struct Context {
     pub access: Access,
     /// The OAuth authorizations, with their tokens.
     pub(crate) grants: Grants,
-    /// The tenants (customers with their own vendor account) that were given credentials or removed at run time.
+    /// The tenants that were given credentials or removed at run time.
     pub tenants: Arc<Tenants>,
     /// The errors of tenants whose stored OAuth grants fail, by template name and then by instance name.
     pub(crate) failing_grants: Mutex<BTreeMap<String, BTreeMap<String, TenantFailure>>>,

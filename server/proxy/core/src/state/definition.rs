@@ -1,7 +1,6 @@
 //! The proxy's copy of a resource's definition, which is refreshed from the cluster every few seconds.
 //!
-//! A limit counts either the *cost* of calls, usually 1 each, or a named *dimension* such as LLM tokens. In the first case, its
-//! `dimension` is empty. A *key* is one of the resource's vendor credentials.
+//! A limit that counts the cost of calls has an empty `dimension`.
 
 use std::{sync::Arc, time::Duration};
 

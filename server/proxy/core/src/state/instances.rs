@@ -3,8 +3,6 @@
 //!
 //! The proxy does not poll a template's instances. Instead, a call replaces its instance if that is a few seconds old, which
 //! reads the definition and the credentials again. An idle tenant therefore costs no work, and is soon forgotten.
-//!
-//! An *upstream* is a vendor's API as configured in the proxy, and a *tenant* is a customer's account at that vendor.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,7 +1,4 @@
 //! The upstreams of one version of the configuration, and the ways in which a request names one: by path, host name or port.
-//!
-//! An *upstream* is a vendor's API as configured in the proxy. It has one *instance* for each resource that it serves: a
-//! template such as `hubspot/*` serves many.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,4 @@
 //! Checks and applies the changes with which tenants are connected and removed.
-//!
-//! A *tenant* is a customer with its own vendor account, such as `hubspot/4711` of the resource template `hubspot/*`. Its secrets
-//! are either in files or in the proxy's store. To *connect* a tenant is to put its secrets into the store, through the
-//! `/_tenants` API.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
-//! Builds the rows of `tollgate tenant list`. A tenant is a customer with its own vendor account, such as `hubspot/4711`.
+//! Builds the rows of `tollgate tenant list`.
 //!
 //! The list has the tenants with secrets, the tenants whose last change the store has lost, and the tenants whose secrets are
-//! gone although their OAuth grant (authorization) is still stored.
+//! gone although their OAuth grant is still stored.
 //!
 //! In a [`TenantSnapshot`], `found` has the tenants with secrets, and `records` has the stored state of each grant.
 

@@ -1,5 +1,4 @@
-//! Manages tenants. A *tenant* is a customer with its own vendor account, such as `hubspot/4711` of the resource template
-//! `hubspot/*`.
+//! Manages tenants.
 //!
 //! [`change`] connects and removes tenants, [`snapshot`] finds the state of their credentials, and [`upkeep`] refreshes the OAuth
 //! tokens of idle tenants so that they do not expire.

@@ -1,6 +1,6 @@
 //! Reads a proxy's tenants and the state of their credentials, for `tollgate tenant list` and for background refreshes.
 //!
-//! For the template `hubspot/*`, the snapshot finds the tenant (customer) `4711` by its secrets, in files or in the store. The
+//! For the template `hubspot/*`, the snapshot finds the tenant `4711` by its secrets, in files or in the store. The
 //! refresh token among those secrets identifies an OAuth grant, whose stored record has the current tokens and the last error.
 //! A record can outlive the tenant's secrets.
 

@@ -1,7 +1,6 @@
 //! Maintains OAuth grants in the background, because vendors let unused refresh tokens expire.
 //!
-//! A *grant* is one OAuth authorization: a refresh token and the access tokens that it yields. Its saved *record* names an
-//! *owner*, the tenant (customer) to which it belongs. Each round refreshes idle grants, retries failed refreshes, and erases the
+//! Each round refreshes idle grants, retries failed refreshes, and erases the
 //! grants of removed tenants.
 //!
 //! A round works on a `TenantSnapshot`: the saved records, and the tenants that were `found` by their secrets. A tenant's

@@ -1,8 +1,6 @@
 //! Retries, cancels, supersedes, pauses and resumes all calls that a filter selects.
 //!
-//! To *supersede* a call is to forbid its retry, because a newer write replaces it. Pausing and resuming apply to whole lines. A
-//! *line* is a queue of deferred calls that wait for the same limits. A *dead letter* is a call that has ended in the state
-//! `failed` or `unknown`. The *viewer* is the sender of the API request.
+//! Pausing and resuming apply to whole lines.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! The routes that let a program run an import again, and join its rows with their results.
 //!
-//! An *import* sends the rows of a file as deferred calls. Each call has an idempotency key, so that a second run can skip the
-//! rows that were already sent. The store keeps these keys for longer than the calls. A *line* is a queue of deferred calls that
-//! wait for the same limits.
+//! Each call of an import has an idempotency key, so that a second run can skip the
+//! rows that were already sent. The store keeps these keys for longer than the calls.
 //!
 //! A line's `consumer` label names its import, and `team` is the group of access tokens that submitted the calls. `self.viewer`
 //! holds the rights of the requester.
@@ -82,7 +81,7 @@ impl Api<'_> {
         Ok(Imports { imports: listed })
     }
 
-    /// Cancels the listed calls that are *open* (not finished), so that their rows can be submitted again as new calls. A call
+    /// Cancels the listed calls that are open, so that their rows can be submitted again as new calls. A call
     /// that the requester may not even read is ignored, as if it did not exist.
     pub(super) async fn withdraw(&self, ids: Ids) -> Result<Changed, Refusal> {
         let mut open = Vec::new();
@@ -94,7 +93,7 @@ impl Api<'_> {
             }
         }
         // An operator can normally retry a cancelled call, which would send a resubmitted row twice. So first mark the calls as
-        // *superseded* (replaced by newer calls), which forbids a retry.
+        // superseded, which forbids a retry.
         self.deferred.store.supersede(open.clone()).await.map_err(store_error)?;
         Operation::Cancel.apply(self.deferred, &self.viewer, open, &OPEN).await
     }

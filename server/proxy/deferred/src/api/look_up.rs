@@ -1,7 +1,4 @@
 //! The answers of a dry run of `POST /_calls`: the facts from which an import decides which rows to send.
-//!
-//! A *line* is a queue of deferred calls that wait for the same limits. A *chain* is a sequence of writes that must be sent in
-//! order, such as the updates of one record.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,7 +1,7 @@
 //! The routes under `/_calls`: the results of deferred calls, and the operations of `tollgate calls`.
 //!
-//! To *hand over* is to defer many calls in one request. A `Command` is a route that changes many calls or queues, such as
-//! `POST /_calls/pause`, and an `Operation` is a change to single calls. A *dead letter* is a `Failed` or `Unknown` call.
+//! A `Command` is a route that changes many calls or queues, such as
+//! `POST /_calls/pause`, and an `Operation` is a change to single calls.
 
 mod bulk;
 mod hand_over;
@@ -229,7 +229,7 @@ impl Api<'_> {
         Ok(ok(calls::Page { calls, next }))
     }
 
-    /// Sums up the selected *lines*, the queues of deferred calls, by resource, consumer, priority and team.
+    /// Sums up the selected lines by resource, consumer, priority and team.
     async fn backlogs(&self, query: Query) -> Result<Backlogs, Refusal> {
         query.check_selects_lines()?;
         let lines = self.deferred.store.lines().await.map_err(store_error)?;

@@ -15,7 +15,7 @@ const VALUE_BYTES_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct Query {
-    /// Selects lines by resource, consumer and team. A *line* is a queue of deferred calls that wait for the same limits.
+    /// Selects lines by resource, consumer and team.
     pub lines: Selector,
     states: Vec<State>,
     /// Selects the calls that were accepted at this Unix time or later.

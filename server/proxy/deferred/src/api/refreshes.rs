@@ -1,4 +1,4 @@
-//! Reports and ends a *hold*, which is a suspension of OAuth token refreshes.
+//! Reports and ends a hold on OAuth token refreshes.
 //!
 //! A store holds refreshes if it may be a copy, because the original store may have used the same refresh tokens or may still
 //! need them.

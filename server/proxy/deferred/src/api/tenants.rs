@@ -1,9 +1,5 @@
 //! The routes under `/_tenants`, which connect, list and remove tenants. No response contains a secret.
 //!
-//! A *tenant* is a customer with its own vendor account, such as `hubspot/4711` of the resource template `hubspot/*`. To
-//! *connect* a tenant is to store its secrets. A *grant* is one OAuth authorization: a refresh token and the access tokens that
-//! it yields. A *line* is a queue of deferred calls that wait for the same limits. The *viewer* is the sender of the API request.
-//!
 //! The name of a tenant's resource is its `instance`. Each change of a tenant gets a growing *version*, by which the proxy checks
 //! that the other proxies have seen the change.
 

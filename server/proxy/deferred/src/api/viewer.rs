@@ -3,7 +3,7 @@
 //! A Tollgate token gives access to the calls of its own team, on the resources that it covers. With the `administration`
 //! permission, it gives access to the calls of all teams on these resources. Callers without a token form one team.
 //!
-//! Access is checked for a whole *line*, which is a queue of calls with the same team, resource, consumer and priority.
+//! Access is checked for a whole line, whose calls have the same team, resource, consumer and priority.
 
 use http::request::Parts;
 use tokio::time::Instant;

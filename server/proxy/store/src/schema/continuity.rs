@@ -1,4 +1,4 @@
-//! Pauses all *lines* (queues of stored calls) if the database may have lost commits. Such a database may list calls as waiting
+//! Pauses all lines if the database may have lost commits. Such a database may list calls as waiting
 //! that were already sent to the vendor.
 //!
 //! A database gets a new identity when it is restored from a copy, but also in a switchover that loses nothing. Only the running

@@ -1,4 +1,4 @@
-//! Tests how the store accepts new calls: their contents, idempotency keys, size limits, and assignment to lines (queues).
+//! Tests how the store accepts new calls: their contents, idempotency keys, size limits, and assignment to lines.
 
 use super::*;
 

@@ -94,7 +94,7 @@ pub async fn state_of(store: &Store, id: CallId) -> State {
     read_record(store, id).await.state
 }
 
-/// The line (queue) that the call belongs to.
+/// The line that the call belongs to.
 pub async fn line_of(store: &Store, id: CallId) -> Line {
     read_record(store, id).await.position.line
 }

@@ -1,6 +1,6 @@
 //! How long an import keeps its results and its idempotency keys.
 //!
-//! An *import* is a bulk job whose consumer starts with `import/`. Its keys outlive its results, so that a rerun skips finished
+//! An import's keys outlive its results, so that a rerun skips finished
 //! rows.
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests lines, the store's queues of calls: how a proxy claims, releases and pauses them, and how their throughput is measured.
+//! Tests lines: how a proxy claims, releases and pauses them, and how their throughput is measured.
 
 use super::*;
 

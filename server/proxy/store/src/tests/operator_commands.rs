@@ -1,4 +1,4 @@
-//! Tests an operator's commands on stored calls and their lines (queues): retry, cancel, pause and resume.
+//! Tests an operator's commands on stored calls and their lines: retry, cancel, pause and resume.
 
 use super::*;
 

@@ -77,7 +77,7 @@ async fn a_scan_crosses_a_long_gap_of_erased_calls(database: &TestDatabase) {
 async fn the_newest_dead_letters_are_listed_for_each_queue_and_state(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Calls of different partitions get different lines (queues).
+    // Calls of different partitions get different lines.
     let calls = [0, 0, 0, 0, 1, 2].map(|partition| NewCall { partition, ..new_call() });
     let [unknown, old_failed, new_failed, succeeded, in_second_line, in_third_line] =
         accept_each(&store, calls).await;

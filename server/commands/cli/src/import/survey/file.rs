@@ -1,8 +1,6 @@
 //! The second pass of planning an import. The first pass has decided each row separately. This pass corrects those decisions by
 //! comparing the whole file with earlier runs.
 //!
-//! A record is an object at the vendor, such as a contact. The archive has the rows that earlier results files list as sent.
-//!
 //! Each row has an entry in the plan, with an `Action`. A `Changed` row is not sent, because it was already sent with different
 //! content. An entry may also have a `Doubt`: a `risk` to ask the user about, and the `safe_action` if the user declines to send.
 

@@ -1,7 +1,7 @@
 //! Asks the cluster before a refresh token is used, and tells it which version the proxy has afterwards.
 //!
-//! A grant is one OAuth authorization. Its version rises whenever the vendor replaces its refresh token. A claim is a
-//! time-limited, exclusive right to use that token. The vault is where the proxy stores tokens: a directory or a shared database.
+//! A claim is a
+//! time-limited, exclusive right to use one version of a grant's refresh token.
 //!
 //! The vault's lock protects only the proxies that share the vault. The cluster also notices a second state directory, a copy of
 //! one, and a database that has lost a refresh: all of them have an older version than the cluster knows.

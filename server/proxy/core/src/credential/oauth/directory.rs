@@ -1,6 +1,6 @@
 //! Keeps each grant in a file of `--state-dir`, and lets one process at a time refresh it.
 //!
-//! A grant is one OAuth authorization. Its file holds the newest tokens. The "first" refresh token is the token that the operator
+//! A grant's file holds the newest tokens. The "first" refresh token is the token that the operator
 //! configured, which the vendor may have replaced since.
 
 use std::{

@@ -1,6 +1,6 @@
 //! One grant in memory: its access token, and when to get the next one.
 //!
-//! A grant is one OAuth authorization. Its tokens are saved in the "vault", which is a directory or a shared store. A store that
+//! A store that
 //! may be a copy suspends refreshes, because reusing an old refresh token can make the vendor revoke the grant.
 //!
 //! A `Trigger` says whether a request needs the token, or the proxy refreshes it in the background.

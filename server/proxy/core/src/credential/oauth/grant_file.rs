@@ -1,6 +1,6 @@
 //! Moves the grants of a stopped proxy from its state directory into a shared store.
 //!
-//! A grant is one OAuth authorization with its newest tokens. It must live in only one place, because some vendors revoke it if a
+//! A grant must live in only one place, because some vendors revoke it if a
 //! refresh token is used twice.
 
 use std::path::Path;

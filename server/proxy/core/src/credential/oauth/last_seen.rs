@@ -1,4 +1,4 @@
-//! An in-memory copy of the newest tokens that this proxy has seen for each OAuth grant (authorization). Calls fall back to it
+//! An in-memory copy of the newest tokens that this proxy has seen for each OAuth grant. Calls fall back to it
 //! while the durable token storage cannot be reached.
 
 use std::collections::HashMap;

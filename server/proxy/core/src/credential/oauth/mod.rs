@@ -1,7 +1,7 @@
 //! Gets and refreshes OAuth 2 access tokens.
 //!
-//! A grant is one authorization to act for a user or a client. The vault stores each grant's newest tokens as a `Record`, in a
-//! directory or in a database that proxies share (the store). A record's *owner* is the resource and the tenant (customer) whose
+//! The *vault* stores each grant's newest tokens as a `Record`, in a
+//! directory or in a store that proxies share. A record's *owner* is the resource and the tenant whose
 //! calls use the grant. Its *version* rises whenever the vendor replaces the refresh token.
 //!
 //! Some vendors accept each refresh token once, and revoke the whole grant if it is used again. Five rules prevent that:

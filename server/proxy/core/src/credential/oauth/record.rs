@@ -1,6 +1,6 @@
 //! The durable record of a grant, which has its newest tokens.
 //!
-//! A grant is one OAuth authorization. The operator configures its "first" refresh token, and the vendor may replace that token
+//! The operator configures a grant's "first" refresh token, and the vendor may replace that token
 //! with each refresh.
 
 use std::fmt;

@@ -1,10 +1,10 @@
 //! Exchanges an OAuth refresh token for an access token, and stores the refresh token that replaces it.
 //!
-//! A *grant* is one account's OAuth authorization, and its *record* holds the current tokens. A vendor may revoke the grant if a
+//! A vendor may revoke a grant if a
 //! refresh token is used twice. So a proxy first locks the record, and then claims the refresh token in the cluster. The claim
-//! also stops proxies that do not share a store (the proxy's database).
+//! also stops proxies that do not share a store.
 //!
-//! The *vault* locks and saves the records: in the store if proxies share it, and otherwise in files. It also keeps a copy of
+//! The vault locks and saves the records: in the store if proxies share it, and otherwise in files. It also keeps a copy of
 //! each record in memory (`last_seen`).
 //!
 //! A refresh token that is configured as *reusable* needs no claim, and no lock while the store is down.

@@ -1,6 +1,4 @@
-//! The interface to the database that stores OAuth grants (authorizations). A crate above the proxy implements it.
-//!
-//! A grant's *record* holds its current tokens. A *refresh* exchanges its refresh token for a new access token.
+//! The interface to the database that stores OAuth grants. A crate above the proxy implements it.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -1,4 +1,4 @@
-//! Stores and locks the records of OAuth grants. A *grant* is one account's authorization, and its *record* holds its tokens.
+//! Stores and locks the records of OAuth grants.
 //!
 //! If the proxies share a store (a PostgreSQL database), each record is a row there. Otherwise it is a file in the state
 //! directory. A refresh locks the record first, so that two proxies never use the same refresh token.

@@ -1,9 +1,6 @@
 //! The first phase of a call: checks the caller's token, selects the instance, and reads the body.
 //!
-//! An *upstream* is a resource or template that the proxy serves, together with its vendor.
-//!
-//! The *instance* is the resource whose limits apply, such as `hubspot/4711` for a tenant of the template `hubspot/*`. The
-//! caller's Tollgate token must allow that instance, and is checked before the proxy reads a body or a tenant's files.
+//! The caller's Tollgate token must allow the call's instance, and is checked before the proxy reads a body or a tenant's files.
 //!
 //! LLM vendors have an instance for each family of models, and the model's name may be in the body. For them, the proxy checks
 //! that the token is valid, reads the body, and only then checks that the token allows the instance.

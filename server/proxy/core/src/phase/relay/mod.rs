@@ -31,8 +31,7 @@ use crate::{
 
 /// Builds the caller's response, with its links pointing to the proxy.
 ///
-/// The *ticket* holds the call's permit, and the *meter* reads the call's real cost from the body. If the body is still arriving
-/// and either is still needed, they move into the streaming task, which releases the permit at the end.
+/// If the body is still arriving and the ticket or the meter is still needed, they move into the streaming task, which releases the permit at the end.
 pub async fn relay(call: &Call, exchange: Exchange) -> Response<Body> {
     let Exchange { response, ticket, shared_result } = exchange;
     // Several calls can share one permit that the proxy fetched in advance. Only the first of them reports its success to the

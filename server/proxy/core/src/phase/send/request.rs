@@ -55,7 +55,7 @@ pub enum SendOutcome {
     /// Nothing was sent, and the call needs a new permit. Either the permit expired while connecting, or the vendor had closed
     /// the connection.
     NeedsNewPermit,
-    /// Nothing was sent, because this OAuth grant (an authorization at the vendor) has no valid access token.
+    /// Nothing was sent, because this OAuth grant has no valid access token.
     NoAccessToken(Arc<Grant>),
 }
 

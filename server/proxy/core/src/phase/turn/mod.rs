@@ -4,7 +4,7 @@
 //! call is rejected immediately. Otherwise the request enters the cluster's queue. A retry keeps the call's original position in
 //! that queue.
 //!
-//! A `Denial` is the cluster's "not now" to the proxy. A `Refusal` is the proxy's error to its caller.
+//! A `Denial` is the cluster's "not now" to the proxy.
 
 mod batch;
 pub mod credit;

@@ -81,7 +81,7 @@ pub struct Metrics {
     pub cache_bytes: Gauge,
 }
 
-/// The metrics of one upstream (a configured vendor API). Its `name` is the value of the label `resource`.
+/// The metrics of one upstream. Its `name` is the value of the label `resource`.
 pub struct Counts {
     pub name: Arc<str>,
     calls: Calls,

@@ -1,4 +1,4 @@
-//! Tracks the tenants (customers) that have no vendor credential or get no OAuth access token, for the proxy's status reports.
+//! Tracks the tenants that have no vendor credential or get no OAuth access token, for the proxy's status reports.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,5 +1,4 @@
 //! A connection to PostgreSQL. Statements are collected, and sent together with the next query or the commit.
-//! A *run* is one execution of a statement, with its own list of parameter values.
 //!
 //! **Invariant:** nothing outlasts a transaction: no setting, no lock and no prepared statement. A pooler in transaction mode gives
 //! the server's connection to other applications in between.

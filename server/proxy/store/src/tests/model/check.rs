@@ -1,4 +1,4 @@
-//! Compares the store's contents with the in-memory model (`expected.rs`). After each random step, the calls and lines (queues) of
+//! Compares the store's contents with the in-memory model (`expected.rs`). After each random step, the calls and lines of
 //! both are reduced to `CallView` and `LineView` values, which must be equal.
 
 use std::collections::BTreeMap;

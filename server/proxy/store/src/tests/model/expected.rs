@@ -2,7 +2,6 @@
 //! the same name.
 //!
 //! Calls, sending tasks and proxy incarnations (one per start of a proxy) are numbered from 0 in the order in which they appear.
-//! As in the store, a line is a queue of calls, and a chain is a sequence of writes that must be sent in order.
 
 use std::collections::BTreeMap;
 

@@ -66,7 +66,7 @@ pub struct Request {
     pub has_callback: bool,
 }
 
-/// Identifies a line, which is a queue of calls. Each team has one line per partition.
+/// Identifies a line. Each team has one line per partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LineKey {
     pub team: &'static str,

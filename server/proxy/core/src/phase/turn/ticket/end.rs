@@ -1,6 +1,4 @@
-//! Ends a ticket, which is one call's use of a permit: releases the permit, and reports the vendor's response to the cluster.
-//!
-//! A permit reserves a *cost* on the limits that count requests, and *amounts* in other units, such as LLM tokens.
+//! Ends a ticket: releases the permit, and reports the vendor's response to the cluster.
 //!
 //! | Method | When | Refunds | Reports the response | Waits for the cluster |
 //! |---|---|---|---|---|
@@ -12,7 +10,7 @@
 //!
 //! The first three wait because a retry may follow, whose permit request must reach the cluster after the release.
 //!
-//! A ticket has either its *own* permit, or a *share* of a permit that was prefetched for several calls. With a share, it has
+//! A ticket with a share has
 //! nothing to release, and reports in a separate request.
 //!
 //! A batch call groups its parts by subject and operation. Its ticket also owns the other groups' tickets, `earlier_groups`.

@@ -1,4 +1,4 @@
-//! A ticket is the permission to make one vendor call: either the call's own permit or a share of a prefetched permit.
+//! A *ticket* is the permission to make one vendor call: either the call's own permit or a *share* of a prefetched permit.
 //!
 //! The ticket follows the request through `record_sent`, `record_response_began` and `record_vendor_done`. Between the first and
 //! the last of these, the call is *unanswered*: if it times out then, its concurrency slots stay occupied, because the vendor may
