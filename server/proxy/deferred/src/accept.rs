@@ -36,7 +36,7 @@ pub async fn accept(
     let definition = Some(&*call.params.definition);
     let response = match deferred.store.accept(to_store).await.map_err(not_stored)? {
         Acceptance::Stored(id, position) => {
-            deferred.wake(position.line.id);
+            deferred.wake(position.queue.id);
             let forecast = deferred.forecast_for_position(&position, definition);
             api::receipt(deferred, id, State::Waiting, &forecast)
         }

@@ -1,6 +1,6 @@
 //! The task for one request to the vendor: it loads a deferred call or a batch of calls from the store, and makes one attempt.
 //!
-//! The task that sends a line spawns it.
+//! The task that sends a queue spawns it.
 
 use std::iter;
 
@@ -14,7 +14,7 @@ const CALL_BYTES: u64 = 24 << 10;
 /// A call in a batch is in memory three times: as a stored request, as a parsed item, and in the batch's body.
 const MERGED_COPIES: u64 = 3;
 
-/// Makes the attempt, and reports the result to the line's task.
+/// Makes the attempt, and reports the result to the queue's task.
 pub async fn run(replayer: Replayer) {
     let Replayer { deferred, call, rest_of_batch, .. } = &replayer;
 
@@ -29,7 +29,7 @@ pub async fn run(replayer: Replayer) {
         Ok(calls) => send(&replayer, calls).await,
         Err(error) => Progress::Paused(replayer.retry_policy().pause_after_refusal(&store_error(error))),
     };
-    // Ignore a closed channel, because the line's task may have ended.
+    // Ignore a closed channel, because the queue's task may have ended.
     let _ = replayer.progress.send((call.id, progress));
 }
 

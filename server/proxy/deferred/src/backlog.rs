@@ -1,6 +1,6 @@
 //! Computes statistics about deferred calls for `/_calls/backlogs`, the metrics, the log and the proxy's reports to the cluster.
 //!
-//! `keep_refreshing_snapshot` periodically reads all lines from the store, and `sum` adds them up into a `Backlog` for each resource.
+//! `keep_refreshing_snapshot` periodically reads all queues from the store, and `sum` adds them up into a `Backlog` for each resource.
 //! Metrics and reports use the resulting `Snapshot`, so they never wait for the store.
 
 use std::{
@@ -16,15 +16,15 @@ use tollgate_definitions::text::plain_text;
 use tollgate_presentation::text::thousands;
 use tollgate_proxy::{Proxy, Reason, Upstreams, toolkit::Context};
 use tollgate_proxy_api::Problem;
-use tollgate_store::{Counts, Line, LineId, Record, State};
+use tollgate_store::{CallQueue, Counts, QueueId, Record, State};
 use tracing::{debug, warn};
 
 use crate::{
     Deferred,
-    competitors::CompetingLines,
+    competitors::CompetingQueues,
     forecast::{Forecast, has_long_limit},
     pauses::waits_for,
-    upstreams::LineUpstreams,
+    upstreams::QueueUpstreams,
 };
 
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -41,27 +41,27 @@ const IMPORTS_MAX: usize = 100;
 const TEXT_BYTES_MAX: usize = 200;
 const NOTICE_BYTES_MAX: usize = 500;
 
-/// The totals of a group of lines, such as all lines of one resource.
+/// The totals of a group of queues, such as all queues of one resource.
 #[derive(Default)]
 pub struct Backlog {
     pub counts: Counts,
-    /// The calls that have finished since the lines were last idle.
+    /// The calls that have finished since the queues were last idle.
     pub finished: u64,
     pub oldest_age: Duration,
-    /// The expected time until the lines that are not paused are empty.
-    slowest_line_ends_in: Duration,
+    /// The expected time until the queues that are not paused are empty.
+    slowest_queue_ends_in: Duration,
     is_end_unknown: bool,
     /// The requests that were sent to the vendor. A batch counts once.
     pub requests: u64,
-    /// The number of unfinished calls in paused lines.
+    /// The number of unfinished calls in paused queues.
     pub paused: u64,
-    /// Why one of the paused lines is paused.
+    /// Why one of the paused queues is paused.
     pub pause: Option<Problem>,
     pub warning: Option<String>,
-    /// A sentence that names the cause of a line's wait, such as a limit or a budget.
+    /// A sentence that names the cause of a queue's wait, such as a limit or a budget.
     pub waits_for: Option<String>,
-    /// At most `LETTERS_PER_UPSTREAM` lines, which is enough to fill a report.
-    lines_with_dead_letters: Vec<LineId>,
+    /// At most `LETTERS_PER_UPSTREAM` queues, which is enough to fill a report.
+    queues_with_dead_letters: Vec<QueueId>,
 }
 
 /// The state of the store a moment ago.
@@ -72,8 +72,8 @@ pub struct Snapshot {
     dead_letters: BTreeMap<String, Vec<Record>>,
     /// By the resource of the upstream. Running imports come first.
     imports: BTreeMap<String, Vec<Import>>,
-    /// The lines that compete for each resource's limits.
-    pub(crate) competitors: CompetingLines,
+    /// The queues that compete for each resource's limits.
+    pub(crate) competitors: CompetingQueues,
     /// The resources that have a backlog and a long limit. The largest backlog comes first.
     pub(crate) with_long_limits: Vec<String>,
     /// How full the store is, from 0 to 1.
@@ -88,7 +88,7 @@ impl Backlog {
     /// The expected time until no call waits. `None` if all waiting calls are paused, or if the time is unknown.
     pub fn ends_in(&self) -> Option<Duration> {
         let are_all_paused = self.paused > 0 && self.paused >= self.counts.open();
-        if self.is_end_unknown || are_all_paused { None } else { Some(self.slowest_line_ends_in) }
+        if self.is_end_unknown || are_all_paused { None } else { Some(self.slowest_queue_ends_in) }
     }
 
     /// The text for the dashboard that says why the calls are paused or slow.
@@ -104,99 +104,101 @@ impl Backlog {
         plain_text(&notices.join("; "), NOTICE_BYTES_MAX)
     }
 
-    fn add_counts(&mut self, line: &Line) {
-        self.counts.add(&line.counts);
-        self.finished += line.finished;
-        self.requests += line.requests;
-        if line.counts.sum(State::is_dead) > 0 && self.lines_with_dead_letters.len() < LETTERS_PER_UPSTREAM {
-            self.lines_with_dead_letters.push(line.id);
+    fn add_counts(&mut self, queue: &CallQueue) {
+        self.counts.add(&queue.counts);
+        self.finished += queue.finished;
+        self.requests += queue.requests;
+        if queue.counts.sum(State::is_dead) > 0 && self.queues_with_dead_letters.len() < LETTERS_PER_UPSTREAM
+        {
+            self.queues_with_dead_letters.push(queue.id);
         }
     }
 
-    /// Adds the forecast for the last call of `line`. The backlog ends when its slowest line does, apart from paused lines.
-    fn add_forecast(&mut self, line: &Line, forecast: Forecast) {
+    /// Adds the forecast for the last call of `queue`. The backlog ends when its slowest queue does, apart from paused queues.
+    fn add_forecast(&mut self, queue: &CallQueue, forecast: Forecast) {
         match forecast.pause {
             Some(pause) => {
-                self.paused += line.counts.open();
+                self.paused += queue.counts.open();
                 self.pause = Some(pause);
             }
             None => {
                 match forecast.sent_in {
-                    Some(time) => self.slowest_line_ends_in = self.slowest_line_ends_in.max(time),
+                    Some(time) => self.slowest_queue_ends_in = self.slowest_queue_ends_in.max(time),
                     None => self.is_end_unknown = true,
                 }
-                self.waits_for = self.waits_for.take().or_else(|| waits_for(line));
+                self.waits_for = self.waits_for.take().or_else(|| waits_for(queue));
             }
         }
         self.warning = self.warning.take().or(forecast.warning);
     }
 }
 
-/// Sums the lines by the key from `group`, which returns `None` for lines to leave out. The lines come from `Store::lines`.
+/// Sums the queues by the key from `group`, which returns `None` for queues to leave out. The queues come from `Store::queues`.
 pub fn sum<K: Ord>(
     deferred: &Deferred,
-    lines: &[Line],
+    queues: &[CallQueue],
     upstreams: &Upstreams,
-    group: impl Fn(&Line) -> Option<K>,
+    group: impl Fn(&CallQueue) -> Option<K>,
 ) -> BTreeMap<K, Backlog> {
-    let competitors = CompetingLines::new(lines.iter());
+    let competitors = CompetingQueues::new(queues.iter());
     let mut backlogs = BTreeMap::<K, Backlog>::new();
-    let by_id: HashMap<_, _> = lines.iter().map(|line| (line.id, line)).collect();
+    let by_id: HashMap<_, _> = queues.iter().map(|queue| (queue.id, queue)).collect();
     let now = deferred.store.now();
-    for line in lines {
-        let Some(key) = group(line) else { continue };
+    for queue in queues {
+        let Some(key) = group(queue) else { continue };
         let backlog = backlogs.entry(key).or_default();
-        let open = line.counts.open();
-        backlog.add_counts(line);
+        let open = queue.counts.open();
+        backlog.add_counts(queue);
         if open == 0 {
             continue;
         }
         let age = Duration::from_millis(
-            line.oldest_accepted_at.map_or(0, |accepted_at| now - accepted_at).max(0) as u64,
+            queue.oldest_accepted_at.map_or(0, |accepted_at| now - accepted_at).max(0) as u64,
         );
         backlog.oldest_age = backlog.oldest_age.max(age);
 
-        // Estimate when the line will be empty, from the forecast for its last call.
-        let definition = upstreams.definition_of(&line.labels);
+        // Estimate when the queue will be empty, from the forecast for its last call.
+        let definition = upstreams.definition_of(&queue.labels);
         let calls_ahead = open - 1;
-        let forecast = deferred.forecast_within_line(line, calls_ahead, &competitors, definition.as_deref());
-        // The calls may have to wait for earlier writes in another line.
-        let blocking_line = line.blocker.and_then(|id| by_id.get(&id).copied());
-        let mut forecast = forecast.blocked_by(blocking_line);
-        if upstreams.of_line(&line.labels).is_none() {
-            forecast.pause = Some(unknown_upstream(line));
+        let forecast =
+            deferred.forecast_within_queue(queue, calls_ahead, &competitors, definition.as_deref());
+        // The calls may have to wait for earlier writes in another queue.
+        let blocking_queue = queue.blocker.and_then(|id| by_id.get(&id).copied());
+        let mut forecast = forecast.blocked_by(blocking_queue);
+        if upstreams.of_queue(&queue.labels).is_none() {
+            forecast.pause = Some(unknown_upstream(queue));
         }
-        backlog.add_forecast(line, forecast);
+        backlog.add_forecast(queue, forecast);
     }
     backlogs
 }
 
-fn unknown_upstream(line: &Line) -> Problem {
+fn unknown_upstream(queue: &CallQueue) -> Problem {
     let message =
-        format!("this proxy has no upstream for {} at {}/", line.labels.resource, line.labels.upstream);
+        format!("this proxy has no upstream for {} at {}/", queue.labels.resource, queue.labels.upstream);
     Problem { reason: Reason::UnknownUpstream.code().to_owned(), message }
 }
 
-/// The resource of a line's upstream, or the line's path if this proxy has no such upstream.
-fn upstream_resource(upstreams: &Upstreams, line: &Line) -> String {
-    match upstreams.of_line(&line.labels) {
+/// The resource of a queue's upstream, or the queue's path if this proxy has no such upstream.
+fn upstream_resource(upstreams: &Upstreams, queue: &CallQueue) -> String {
+    match upstreams.of_queue(&queue.labels) {
         Some(instances) => instances.upstream.resource().to_owned(),
-        None => line.labels.upstream.trim_start_matches('/').to_owned(),
+        None => queue.labels.upstream.trim_start_matches('/').to_owned(),
     }
 }
 
 /// The resources that have a backlog and a long limit. The largest backlog comes first.
-fn with_long_limits(lines: &[Line], upstreams: &Upstreams) -> Vec<String> {
+fn with_long_limits(queues: &[CallQueue], upstreams: &Upstreams) -> Vec<String> {
     let mut open_by_resource = HashMap::<String, u64>::new();
     let mut resources = Vec::new();
-    for line in lines {
-        let open = line.counts.open();
-        *open_by_resource.entry(line.labels.resource.clone()).or_default() += open;
+    for queue in queues {
+        let open = queue.counts.open();
+        *open_by_resource.entry(queue.labels.resource.clone()).or_default() += open;
         if open > 0
-            && let Some(definition) = upstreams.definition_of(&line.labels)
+            && let Some(definition) = upstreams.definition_of(&queue.labels)
             && has_long_limit(&definition)
         {
-            resources.push(line.labels.resource.clone());
+            resources.push(queue.labels.resource.clone());
         }
     }
     resources.sort_by_cached_key(|resource| (Reverse(open_by_resource[resource]), resource.clone()));
@@ -230,29 +232,29 @@ impl Deferred {
         }
     }
 
-    /// Pauses the lines whose tenant has no credential, forgets the rate-limited calls that have finished, and builds a snapshot.
+    /// Pauses the queues whose tenant has no credential, forgets the rate-limited calls that have finished, and builds a snapshot.
     async fn tidy_and_take_snapshot(
         &self,
         context: &Context,
         upstreams: &Upstreams,
     ) -> tollgate_store::Result<Snapshot> {
-        let lines = self.store.lines().await?;
-        self.hold_lines_without_credential(context, upstreams, &lines).await?;
+        let queues = self.store.queues().await?;
+        self.hold_queues_without_credential(context, upstreams, &queues).await?;
         self.forget_finished_rate_limited_calls().await?;
 
-        let mut backlogs = sum(self, &lines, upstreams, |line| Some(upstream_resource(upstreams, line)));
+        let mut backlogs = sum(self, &queues, upstreams, |queue| Some(upstream_resource(upstreams, queue)));
         // An upstream without calls reports zeros.
         for upstream in upstreams.iter() {
             backlogs.entry(upstream.resource().to_owned()).or_default();
         }
         let dead_letters = self.newest_dead_letters(&backlogs).await?;
-        let imports = listed_imports(sum(self, &lines, upstreams, |line| ImportName::of(line, upstreams)));
+        let imports = listed_imports(sum(self, &queues, upstreams, |queue| ImportName::of(queue, upstreams)));
         Ok(Snapshot {
             backlogs,
             dead_letters,
             imports,
-            competitors: CompetingLines::new(lines.iter()),
-            with_long_limits: with_long_limits(&lines, upstreams),
+            competitors: CompetingQueues::new(queues.iter()),
+            with_long_limits: with_long_limits(&queues, upstreams),
             used_share: self.store.used_share().await?,
             pending_callbacks: self.store.pending_callbacks().await?,
             failing_callbacks: self.store.failing_callbacks().await?,
@@ -265,12 +267,12 @@ impl Deferred {
     ) -> tollgate_store::Result<BTreeMap<String, Vec<Record>>> {
         let mut by_resource = BTreeMap::new();
         for (resource, backlog) in backlogs {
-            if backlog.lines_with_dead_letters.is_empty() {
+            if backlog.queues_with_dead_letters.is_empty() {
                 continue;
             }
             let mut dead_letters = self
                 .store
-                .dead_letters(backlog.lines_with_dead_letters.clone(), LETTERS_PER_UPSTREAM)
+                .dead_letters(backlog.queues_with_dead_letters.clone(), LETTERS_PER_UPSTREAM)
                 .await?;
             dead_letters.sort_by_key(|letter| Reverse((letter.finished_at, letter.id)));
             dead_letters.truncate(LETTERS_PER_UPSTREAM);
@@ -285,7 +287,7 @@ impl Deferred {
     /// Keeps warnings from naming a rate-limited call that has finished. This proxy is not notified if an operator cancels such a
     /// call or another proxy finishes it, so this checks the store.
     async fn forget_finished_rate_limited_calls(&self) -> tollgate_store::Result<()> {
-        // Each recently active line has a history of its successes and failures in memory.
+        // Each recently active queue has a history of its successes and failures in memory.
         let histories: Vec<_> = self.histories.lock().values().cloned().collect();
         for history in histories {
             // A warning names either the oldest rate-limited call that blocks later writes, or the oldest of all.
@@ -340,15 +342,15 @@ struct ImportName {
 }
 
 impl ImportName {
-    /// The import to which a line belongs, if any.
-    fn of(line: &Line, upstreams: &Upstreams) -> Option<ImportName> {
-        if !line.labels.is_import() {
+    /// The import to which a queue belongs, if any.
+    fn of(queue: &CallQueue, upstreams: &Upstreams) -> Option<ImportName> {
+        if !queue.labels.is_import() {
             return None;
         }
         Some(ImportName {
-            resource: upstream_resource(upstreams, line),
-            consumer: line.labels.consumer.clone(),
-            team: line.labels.team.clone(),
+            resource: upstream_resource(upstreams, queue),
+            consumer: queue.labels.consumer.clone(),
+            team: queue.labels.team.clone(),
         })
     }
 }
@@ -395,7 +397,7 @@ fn dead_letter(record: &Record) -> DeadLetter {
     DeadLetter {
         id: record.id.to_string(),
         is_unknown: record.state == State::Unknown,
-        consumer: plain_text(&record.position.line.labels.consumer, TEXT_BYTES_MAX),
+        consumer: plain_text(&record.position.queue.labels.consumer, TEXT_BYTES_MAX),
         endpoint: plain_text(&record.head.endpoint, TEXT_BYTES_MAX),
         error: outcome.status.map_or(outcome.reason, |status| status.to_string()),
         message: plain_text(&outcome.message, TEXT_BYTES_MAX),

@@ -9,7 +9,7 @@ const ATTEMPTS_MAX: u64 = 3;
 /// A rejected batch with at most this many calls is resent call by call, because halving it would save no requests.
 const UNDIVIDED_MAX: usize = 4;
 
-/// The same bound while batches have cost the line extra requests. Bad records may then be so common that each half has one.
+/// The same bound while batches have cost the queue extra requests. Bad records may then be so common that each half has one.
 const UNDIVIDED_WITHOUT_SAVINGS_MAX: usize = 16;
 
 /// The facts about an attempt of a batch that has a verdict.
@@ -25,7 +25,7 @@ pub struct BatchAttempt {
     pub calls: usize,
     /// Whether the status says that the vendor has written nothing because of the batch's records.
     pub is_rejected: bool,
-    /// Whether the line has needed no more requests so far than single calls would have.
+    /// Whether the queue has needed no more requests so far than single calls would have.
     pub has_saved_requests: bool,
 }
 
@@ -41,15 +41,15 @@ pub enum BatchConsequence {
     SplitResponse,
 }
 
-/// How the line goes on after the response has been split.
+/// How the queue goes on after the response has been split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterSplit {
     Continue,
-    /// The preset's rule for merging is probably wrong. The line stops until an operator resumes it, so that no more batches are
+    /// The preset's rule for merging is probably wrong. The queue stops until an operator resumes it, so that no more batches are
     /// affected.
-    HoldLine,
-    /// The vendor has failed, so the line waits until it works again. Unlike `HoldLine`, this needs no operator.
-    PauseLine,
+    HoldQueue,
+    /// The vendor has failed, so the queue waits until it works again. Unlike `HoldQueue`, this needs no operator.
+    PauseQueue,
 }
 
 impl BatchAttempt {
@@ -67,16 +67,16 @@ impl BatchAttempt {
         }
     }
 
-    /// Stops the line if the response omits more than half of the calls.
+    /// Stops the queue if the response omits more than half of the calls.
     pub fn after_split(&self, omitted_calls: usize) -> AfterSplit {
         let has_vendor_failed =
             matches!(self.verdict.cause, Cause::Vendor | Cause::Limit) && !self.is_success;
         if 2 * omitted_calls <= self.calls {
             AfterSplit::Continue
         } else if has_vendor_failed {
-            AfterSplit::PauseLine
+            AfterSplit::PauseQueue
         } else {
-            AfterSplit::HoldLine
+            AfterSplit::HoldQueue
         }
     }
 }
@@ -137,10 +137,10 @@ mod tests {
     fn sending_stops_if_a_batch_response_omits_more_than_half_of_the_calls() {
         for (case, attempt, omitted_calls, expected) in [
             ("half", batch(Performed::Yes, Cause::None, 200), 5, Continue),
-            ("most", batch(Performed::Yes, Cause::None, 200), 6, HoldLine),
-            ("errors in a 200", batch(Performed::Partly, Cause::Vendor, 200), 10, HoldLine),
-            ("a redirect", batch(Performed::Unknown, Cause::Credential, 302), 10, HoldLine),
-            ("500", batch(Performed::Unknown, Cause::Vendor, 500), 10, PauseLine),
+            ("most", batch(Performed::Yes, Cause::None, 200), 6, HoldQueue),
+            ("errors in a 200", batch(Performed::Partly, Cause::Vendor, 200), 10, HoldQueue),
+            ("a redirect", batch(Performed::Unknown, Cause::Credential, 302), 10, HoldQueue),
+            ("500", batch(Performed::Unknown, Cause::Vendor, 500), 10, PauseQueue),
         ] {
             assert_eq!(attempt.after_split(omitted_calls), expected, "{case}");
         }

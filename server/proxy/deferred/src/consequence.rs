@@ -1,4 +1,4 @@
-//! Decides whether a deferred call finishes, is retried or pauses its line after an attempt. The decision is a pure function.
+//! Decides whether a deferred call finishes, is retried or pauses its queue after an attempt. The decision is a pure function.
 //!
 //! It has two inputs. The `Verdict` says whether the vendor has performed the call, and what caused a failure. The
 //! `FailureScope` says whether only this call fails or all calls do.
@@ -17,7 +17,7 @@ const TRIES_IF_NOT_PERFORMED: u32 = 12;
 #[derive(Clone, Copy)]
 pub struct AttemptFacts {
     pub verdict: Verdict,
-    /// How likely this kind of failure is to affect other calls too. Unlike the `FailureScope`, it ignores the line's history.
+    /// How likely this kind of failure is to affect other calls too. Unlike the `FailureScope`, it ignores the queue's history.
     pub reach: Reach,
     /// Whether the proxy would retry after this verdict if the call were not deferred.
     pub may_repeat: bool,
@@ -34,16 +34,16 @@ pub struct AttemptFacts {
 pub enum Consequence {
     Finish(State),
     /// The call cannot be repeated, and its failure would probably end the other calls too.
-    FinishAndPauseLine(State),
+    FinishAndPauseQueue(State),
     /// A limit has refused the call. It keeps its place in its chain, and has used no try.
     WaitForLimit,
     /// The call waits for a moment, and has used no try.
     RetrySoon,
     /// The call has used a try.
     RetryAfterBackoff,
-    /// The call waits, and so do all calls of its line.
-    PauseLine,
-    /// The call waits, and a few other calls show whether the line must pause.
+    /// The call waits, and so do all calls of its queue.
+    PauseQueue,
+    /// The call waits, and a few other calls show whether the queue must pause.
     ProbeWithOtherCalls,
     /// The next call of the chain goes first, and its result shows whether only this call fails.
     StepAside {
@@ -60,7 +60,7 @@ impl AttemptFacts {
             && !self.waits_for_limit()
     }
 
-    /// Whether the failure could affect all calls of the line, so that `consequence` needs its scope.
+    /// Whether the failure could affect all calls of the queue, so that `consequence` needs its scope.
     pub fn may_affect_all_calls(&self) -> bool {
         self.has_cause_outside_call() && !self.waits_for_limit()
     }
@@ -88,13 +88,13 @@ impl AttemptFacts {
         let Some(scope) = scope else { return Consequence::Finish(self.final_state()) };
         if !self.can_wait() {
             return match scope {
-                FailureScope::AllCalls => Consequence::FinishAndPauseLine(self.final_state()),
+                FailureScope::AllCalls => Consequence::FinishAndPauseQueue(self.final_state()),
                 _ => Consequence::Finish(self.final_state()),
             };
         }
         let is_vendor_error = self.verdict.cause == Cause::Vendor;
         match scope {
-            FailureScope::AllCalls if self.reach == Reach::All => Consequence::PauseLine,
+            FailureScope::AllCalls if self.reach == Reach::All => Consequence::PauseQueue,
             FailureScope::AllCalls => Consequence::ProbeWithOtherCalls,
             FailureScope::TestWithNextCall => {
                 // The next call may fail in the same way. If this kind of failure leaves open whether a call was performed, the
@@ -219,7 +219,7 @@ mod tests {
                 "a POST fails in an outage",
                 failed_post,
                 FailureScope::AllCalls,
-                FinishAndPauseLine(State::Unknown),
+                FinishAndPauseQueue(State::Unknown),
                 false,
             ),
             ("a PUT fails alone", failed_put, FailureScope::ThisCall, RetryAfterBackoff, true),
@@ -257,7 +257,7 @@ mod tests {
                 false,
             ),
             ("several calls are forbidden", rejected, FailureScope::AllCalls, ProbeWithOtherCalls, false),
-            ("the credential is rejected", all_rejected, FailureScope::AllCalls, PauseLine, false),
+            ("the credential is rejected", all_rejected, FailureScope::AllCalls, PauseQueue, false),
         ];
         for (case, facts, scope, consequence, uses_a_try) in cases {
             assert!(facts.may_affect_all_calls(), "{case}");

@@ -1,12 +1,12 @@
-//! Describes how much of each limit a typical request of a line uses, so that forecasts need not read every stored call.
+//! Describes how much of each limit a typical request of a queue uses, so that forecasts need not read every stored call.
 
 use serde::{Deserialize, Serialize};
 use tollgate_client::v1::Limit;
 use tollgate_proxy::toolkit::{CallParams, Definition, counts};
-use tollgate_store::Line;
+use tollgate_store::CallQueue;
 use tollgate_vendors::route::Match;
 
-/// The cost of a line's first request. The store keeps it as JSON.
+/// The cost of a queue's first request. The store keeps it as JSON.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Demand {
     operation: String,
@@ -54,8 +54,8 @@ impl Demand {
         serde_json::from_str(text).unwrap_or_else(|_| Demand { is_damaged: true, ..Demand::default() })
     }
 
-    pub fn of_line(line: &Line) -> Demand {
-        Demand::from_text(&line.demand)
+    pub fn of_queue(queue: &CallQueue) -> Demand {
+        Demand::from_text(&queue.demand)
     }
 
     /// The most calls in one request.

@@ -1,6 +1,6 @@
-//! The background work of a proxy that has a store: claiming lines, heartbeats, expiry, and shutdown.
+//! The background work of a proxy that has a store: claiming queues, heartbeats, expiry, and shutdown.
 //!
-//! A proxy claims a line in the store, so that no other
+//! A proxy claims a queue in the store, so that no other
 //! proxy sends it at the same time.
 
 use std::{
@@ -13,19 +13,19 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tollgate_proxy::Proxy;
-use tollgate_store::Line;
+use tollgate_store::CallQueue;
 use tracing::debug;
 
 use crate::{
     Deferred, callback, grants,
-    line::{self, POLL_PAUSE},
-    upstreams::LineUpstreams,
+    queue::{self, POLL_PAUSE},
+    upstreams::QueueUpstreams,
 };
 
-/// The most lines that one proxy sends at a time. Further lines take turns with them.
-const LINES_MAX: usize = 1_000;
+/// The most queues that one proxy sends at a time. Further queues take turns with them.
+const QUEUES_MAX: usize = 1_000;
 
-/// How often the proxy looks for lines that have become due, or that another proxy has filled or given up.
+/// How often the proxy looks for queues that have become due, or that another proxy has filled or given up.
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
 const RELOAD_SECRET_EVERY: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ impl Deferred {
     pub async fn run_background_work(self: Arc<Deferred>, proxy: Arc<Proxy>) {
         let work = async {
             tokio::join!(
-                claim_lines(&proxy, &self),
+                claim_queues(&proxy, &self),
                 callback::deliver_all(&self),
                 keep_reloading_callback_secret(&self),
                 erase_expired(&self),
@@ -78,18 +78,18 @@ impl Deferred {
     }
 }
 
-/// Keeps claiming lines that have work and whose upstream this proxy serves, and starts a task for each line.
-async fn claim_lines(proxy: &Arc<Proxy>, deferred: &Arc<Deferred>) {
+/// Keeps claiming queues that have work and whose upstream this proxy serves, and starts a task for each queue.
+async fn claim_queues(proxy: &Arc<Proxy>, deferred: &Arc<Deferred>) {
     loop {
-        let room = LINES_MAX - deferred.lines.lock().len();
-        deferred.is_at_line_limit.store(room == 0, Relaxed);
+        let room = QUEUES_MAX - deferred.queues.lock().len();
+        deferred.is_at_queue_limit.store(room == 0, Relaxed);
         let upstreams = proxy.upstreams();
-        let is_wanted = |line: &Line| {
-            upstreams.of_line(&line.labels).is_some() && !deferred.lines.lock().contains_key(&line.id)
+        let is_wanted = |queue: &CallQueue| {
+            upstreams.of_queue(&queue.labels).is_some() && !deferred.queues.lock().contains_key(&queue.id)
         };
         let claimed = if room == 0 { Ok(Vec::new()) } else { deferred.store.claim(room, is_wanted).await };
         match claimed {
-            Ok(lines) => start_lines(proxy, deferred, lines),
+            Ok(queues) => start_queues(proxy, deferred, queues),
             Err(error) => debug!(%error, "could not claim lines"),
         }
         // Do not keep an old configuration alive while waiting.
@@ -100,11 +100,11 @@ async fn claim_lines(proxy: &Arc<Proxy>, deferred: &Arc<Deferred>) {
     }
 }
 
-fn start_lines(proxy: &Arc<Proxy>, deferred: &Arc<Deferred>, lines: Vec<Line>) {
-    for line in lines {
+fn start_queues(proxy: &Arc<Proxy>, deferred: &Arc<Deferred>, queues: Vec<CallQueue>) {
+    for queue in queues {
         let has_new_calls = Arc::new(Notify::new());
-        deferred.lines.lock().insert(line.id, has_new_calls.clone());
-        deferred.tasks.spawn(line::send(proxy.clone(), deferred.clone(), line, has_new_calls));
+        deferred.queues.lock().insert(queue.id, has_new_calls.clone());
+        deferred.tasks.spawn(queue::send(proxy.clone(), deferred.clone(), queue, has_new_calls));
     }
 }
 
@@ -126,7 +126,7 @@ async fn keep_reloading_callback_secret(deferred: &Deferred) {
 
 async fn erase_expired(deferred: &Deferred) {
     loop {
-        // Forget the recorded successes and failures of inactive lines, unless a line's task still uses them.
+        // Forget the recorded successes and failures of inactive queues, unless a queue's task still uses them.
         deferred.histories.lock().retain(|_, history| {
             let is_used_by_task = Arc::strong_count(history) > 1;
             is_used_by_task || history.lock().is_worth_keeping(Instant::now())

@@ -1,9 +1,9 @@
 //! Estimates when a deferred call will be sent, and warns about backlogs that are stuck, slow or about to use up a quota.
 //!
-//! The estimate is the later of two times: one computed from the limits, and one from the line's pace.
+//! The estimate is the later of two times: one computed from the limits, and one from the queue's pace.
 //!
-//! Calls that are not deferred use the same limits, but only the pace reflects them. So the estimate ignores them for a line's
-//! first seconds, and is unknown if they leave the line no permits.
+//! Calls that are not deferred use the same limits, but only the pace reflects them. So the estimate ignores them for a queue's
+//! first seconds, and is unknown if they leave the queue no permits.
 //!
 //! A *long limit* has a period of at least 5 minutes, and is not counted
 //! by consumer or subject. Only for long limits does the estimate consider how much is left.
@@ -18,11 +18,11 @@ use tollgate_proxy_api::{
     Problem,
     imports::{Estimate, QuotaUse},
 };
-use tollgate_store::{Line, Millis, NewCall, Position, Record, State};
+use tollgate_store::{CallQueue, Millis, NewCall, Position, Record, State};
 
 use crate::{
     Deferred,
-    competitors::{CompetingLines, CompetingLoad},
+    competitors::{CompetingLoad, CompetingQueues},
     demand::Demand,
     limit_sizes::{
         budget_of, capacity, counter_count, is_per_consumer_or_subject, long_period, usable_percent, window,
@@ -43,7 +43,7 @@ const BLOCKED_MIN: i64 = 100;
 /// Ordered writes that end within this time get no warning.
 const ORDER_WARNING_AFTER: Duration = Duration::from_secs(10);
 
-/// The end of a line is unknown if none of its calls has finished in this time, although no limit explains that.
+/// The end of a queue is unknown if none of its calls has finished in this time, although no limit explains that.
 const STALLED_AFTER: Millis = 5_000;
 
 const FORECAST_MAX: Duration = Duration::from_secs(3_650 * 86_400);
@@ -52,7 +52,7 @@ const FORECAST_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 pub struct Forecast {
     /// The time until the call is sent. `None` if it has finished, if a person must act first, or if the time is unknown.
     pub sent_in: Option<Duration>,
-    /// A code and a sentence that say why the line is paused.
+    /// A code and a sentence that say why the queue is paused.
     pub pause: Option<Problem>,
     pub warning: Option<String>,
 }
@@ -70,7 +70,7 @@ impl Deferred {
         }
     }
 
-    /// The forecast for a waiting call at `position`, which may be blocked by an earlier write in another line.
+    /// The forecast for a waiting call at `position`, which may be blocked by an earlier write in another queue.
     pub(crate) fn forecast_for_position(
         &self,
         position: &Position,
@@ -78,7 +78,7 @@ impl Deferred {
     ) -> Forecast {
         let snapshot = self.snapshot.lock().clone();
         let own =
-            self.forecast_within_line(&position.line, position.ahead, &snapshot.competitors, definition);
+            self.forecast_within_queue(&position.queue, position.ahead, &snapshot.competitors, definition);
         own.blocked_by(position.blocker.as_ref())
     }
 
@@ -114,29 +114,29 @@ impl Deferred {
         }
     }
 
-    /// The forecast for a call that has `calls_ahead` calls before it in its line.
-    pub(crate) fn forecast_within_line(
+    /// The forecast for a call that has `calls_ahead` calls before it in its queue.
+    pub(crate) fn forecast_within_queue(
         &self,
-        line: &Line,
+        queue: &CallQueue,
         calls_ahead: u64,
-        competitors: &CompetingLines,
+        competitors: &CompetingQueues,
         definition: Option<&Definition>,
     ) -> Forecast {
-        let demand = Demand::of_line(line);
-        let consumer = demand.consumer.as_ref().unwrap_or(&line.labels.consumer);
+        let demand = Demand::of_queue(queue);
+        let consumer = demand.consumer.as_ref().unwrap_or(&queue.labels.consumer);
         if demand.is_damaged {
             let warning = "the stored cost of the calls is damaged, so their time is unknown".to_owned();
-            return Forecast { sent_in: None, pause: pause(line), warning: Some(warning) };
+            return Forecast { sent_in: None, pause: pause(queue), warning: Some(warning) };
         }
 
         // From here on, count requests instead of calls, because a batch needs only one permit.
         let batch_size = demand.batch_size() as u64;
         let requests_ahead = calls_ahead / batch_size;
-        let unfinished_calls = line.counts.open();
+        let unfinished_calls = queue.counts.open();
         let own_requests = unfinished_calls.div_ceil(batch_size);
-        let others = competitors.load_during(Some(line.id), &line.labels, requests_ahead);
-        let next_permit_in = Duration::from_millis((line.next_permit_at - self.store.now()).max(0) as u64);
-        let usage = self.usage_of(&line.labels.resource);
+        let others = competitors.load_during(Some(queue.id), &queue.labels, requests_ahead);
+        let next_permit_in = Duration::from_millis((queue.next_permit_at - self.store.now()).max(0) as u64);
+        let usage = self.usage_of(&queue.labels.resource);
 
         // The limits and the measured pace each give a time, and the later one counts.
         let request = QueuedRequest {
@@ -148,21 +148,21 @@ impl Deferred {
             usage: usage.as_deref(),
         };
         let by_limits = definition.map_or(next_permit_in, |definition| request.time_by_limits(definition));
-        let by_pace = time_by_pace(line, requests_ahead, batch_size, others).unwrap_or(Duration::ZERO);
+        let by_pace = time_by_pace(queue, requests_ahead, batch_size, others).unwrap_or(Duration::ZERO);
 
         let all_requests =
-            own_requests + competitors.load_during(Some(line.id), &line.labels, own_requests).requests;
+            own_requests + competitors.load_during(Some(queue.id), &queue.labels, own_requests).requests;
         let warning = self
-            .blocker_warning(line)
+            .blocker_warning(queue)
             .or_else(|| quota_warning(definition?, &demand, consumer, all_requests))
-            .or_else(|| order_warning(line, by_limits, by_pace));
+            .or_else(|| order_warning(queue, by_limits, by_pace));
 
         // The limits do not say when the vendor will accept the calls that it has refused.
-        let all_throttled_warning = self.all_throttled_warning(line);
+        let all_throttled_warning = self.all_throttled_warning(queue);
         let knows_next_permit = !next_permit_in.is_zero();
         let is_time_unknown =
-            !knows_next_permit && (is_stalled(line, others) || all_throttled_warning.is_some());
-        let pause = pause(line);
+            !knows_next_permit && (is_stalled(queue, others) || all_throttled_warning.is_some());
+        let pause = pause(queue);
         let sent_in = if pause.is_some() || is_time_unknown {
             None
         } else {
@@ -171,11 +171,11 @@ impl Deferred {
         Forecast { sent_in, pause, warning: warning.or(all_throttled_warning) }
     }
 
-    /// Warns if the vendor has rate-limited every remaining call of the line, and names the oldest call as an example.
-    fn all_throttled_warning(&self, line: &Line) -> Option<String> {
-        let history = self.histories.lock().get(&line.id)?.clone();
+    /// Warns if the vendor has rate-limited every remaining call of the queue, and names the oldest call as an example.
+    fn all_throttled_warning(&self, queue: &CallQueue) -> Option<String> {
+        let history = self.histories.lock().get(&queue.id)?.clone();
         let throttled_calls = &history.lock().throttled_calls;
-        if line.counts.open() > throttled_calls.count() as u64 {
+        if queue.counts.open() > throttled_calls.count() as u64 {
             return None;
         }
         let id = throttled_calls.oldest(Instant::now())?;
@@ -186,8 +186,8 @@ impl Deferred {
     }
 
     /// Warns if the vendor keeps rate-limiting a write for which later writes must wait to keep their order.
-    fn blocker_warning(&self, line: &Line) -> Option<String> {
-        let history = self.histories.lock().get(&line.id)?.clone();
+    fn blocker_warning(&self, queue: &CallQueue) -> Option<String> {
+        let history = self.histories.lock().get(&queue.id)?.clone();
         let id = history.lock().throttled_calls.blocker(Instant::now())?;
         Some(format!(
             "the vendor refuses {id} because of a limit, and later writes wait for that call to keep their order; \
@@ -197,8 +197,8 @@ impl Deferred {
 }
 
 impl Forecast {
-    /// Marks the forecast as paused if the call waits for an earlier write whose line, `blocker`, is paused.
-    pub fn blocked_by(self, blocker: Option<&Line>) -> Forecast {
+    /// Marks the forecast as paused if the call waits for an earlier write whose queue, `blocker`, is paused.
+    pub fn blocked_by(self, blocker: Option<&CallQueue>) -> Forecast {
         if self.pause.is_some() {
             return self;
         }
@@ -217,11 +217,11 @@ impl Forecast {
 struct QueuedRequest<'a> {
     demand: &'a Demand,
     consumer: &'a str,
-    /// The requests ahead in its own line.
+    /// The requests ahead in its own queue.
     own_ahead: u64,
-    /// The requests that other lines of the resource send first.
+    /// The requests that other queues of the resource send first.
     others_ahead: u64,
-    /// The time until the line's first call gets a permit, if a limit has denied it.
+    /// The time until the queue's first call gets a permit, if a limit has denied it.
     next_permit_in: Duration,
     usage: Option<&'a Usage>,
 }
@@ -235,7 +235,7 @@ impl QueuedRequest<'_> {
 
     /// `None` if the limit does not delay the request.
     fn time_by_limit(&self, definition: &Definition, limit: &Limit) -> Option<Duration> {
-        // Other lines may have other operations, consumers or subjects, so count them only on a limit that covers all calls.
+        // Other queues may have other operations, consumers or subjects, so count them only on a limit that covers all calls.
         let is_shared = limit.operations.is_empty() && !is_per_consumer_or_subject(limit);
         let ahead = if is_shared { self.own_ahead + self.others_ahead } else { self.own_ahead };
         let own_units = self.demand.units(limit);
@@ -306,22 +306,22 @@ fn quota_uses(
     uses
 }
 
-/// Whether neither the line nor its competitors finish calls. Direct calls may then be taking all permits.
-fn is_stalled(line: &Line, others: CompetingLoad) -> bool {
-    let has_measured_long_enough = line.paced_for > STALLED_AFTER;
-    line.pace.is_none() && has_measured_long_enough && others.pace == 0.0
+/// Whether neither the queue nor its competitors finish calls. Direct calls may then be taking all permits.
+fn is_stalled(queue: &CallQueue, others: CompetingLoad) -> bool {
+    let has_measured_long_enough = queue.paced_for > STALLED_AFTER;
+    queue.pace.is_none() && has_measured_long_enough && others.pace == 0.0
 }
 
-/// The time that the requests `ahead` need at the line's measured pace, if it has one.
-fn time_by_pace(line: &Line, ahead: u64, batch_size: u64, others: CompetingLoad) -> Option<Duration> {
-    // The pace does not apply while the line waits because of a problem, such as a rejected credential.
-    if !line.problem.is_empty() {
+/// The time that the requests `ahead` need at the queue's measured pace, if it has one.
+fn time_by_pace(queue: &CallQueue, ahead: u64, batch_size: u64, others: CompetingLoad) -> Option<Duration> {
+    // The pace does not apply while the queue waits because of a problem, such as a rejected credential.
+    if !queue.problem.is_empty() {
         return None;
     }
-    let own_pace = line.pace? / batch_size as f64;
-    // A line that waits for the limits shares their pace with the other lines, and gets more of it when they end. That does
+    let own_pace = queue.pace? / batch_size as f64;
+    // A queue that waits for the limits shares their pace with the other queues, and gets more of it when they end. That does
     // not apply if its calls mostly wait for earlier writes (`Blocked`).
-    let waits_for_limits = line.counts[State::Waiting] > line.counts[State::Blocked];
+    let waits_for_limits = queue.counts[State::Waiting] > queue.counts[State::Blocked];
     let seconds = if waits_for_limits {
         (ahead + others.requests) as f64 / (own_pace + others.pace)
     } else {
@@ -330,10 +330,10 @@ fn time_by_pace(line: &Line, ahead: u64, batch_size: u64, others: CompetingLoad)
     Duration::try_from_secs_f64(seconds).ok()
 }
 
-/// Warns if the order of a line's writes slows it down much more than the limits do.
-fn order_warning(line: &Line, by_limits: Duration, by_pace: Duration) -> Option<String> {
-    let is_sent_one_at_a_time = line.counts[State::Blocked] >= BLOCKED_MIN
-        && line.counts[State::Waiting] + line.counts[State::Sending] <= 1;
+/// Warns if the order of a queue's writes slows it down much more than the limits do.
+fn order_warning(queue: &CallQueue, by_limits: Duration, by_pace: Duration) -> Option<String> {
+    let is_sent_one_at_a_time = queue.counts[State::Blocked] >= BLOCKED_MIN
+        && queue.counts[State::Waiting] + queue.counts[State::Sending] <= 1;
     let is_slow = by_pace / 2 > by_limits && by_pace > ORDER_WARNING_AFTER;
     if !is_sent_one_at_a_time || !is_slow {
         return None;

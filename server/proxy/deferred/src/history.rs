@@ -1,4 +1,4 @@
-//! Decides whether a failure concerns only one call or all calls of its line.
+//! Decides whether a failure concerns only one call or all calls of its queue.
 //!
 //! A 401, 403, 302 or 503 does not say whether one record or the whole account is the problem, so this module compares calls. A
 //! failure concerns only one call if another call succeeds between two of its attempts. It concerns all calls if several
@@ -21,20 +21,20 @@ use crate::{overtaking::Round, throttled_calls::ThrottledCalls};
 /// This many different calls that fail in a row show that the failure is shared.
 const OUTAGE_FAILURES_MIN: usize = 5;
 
-/// A line that has a problem is paused for as long as the problem has lasted, within these bounds.
+/// A queue that has a problem is paused for as long as the problem has lasted, within these bounds.
 pub const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A few calls that the vendor has failed for this long are taken to be at fault themselves, even without other evidence.
 const OUTAGE_MAX: Duration = Duration::from_secs(3_600);
 
-/// The history is forgotten when the line has made no attempt for this long.
+/// The history is forgotten when the queue has made no attempt for this long.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
 const FAILED_CALLS_MAX: usize = 1_000;
 
-/// The recent successes and failures of one line's calls.
-pub struct LineHistory<Id = CallId> {
+/// The recent successes and failures of one queue's calls.
+pub struct QueueHistory<Id = CallId> {
     /// The unfinished calls that have failed.
     failed_calls: HashMap<Id, FailedCall>,
     /// The calls that have failed since the last success, up to [`OUTAGE_FAILURES_MIN`], and when the first of them failed.
@@ -46,9 +46,9 @@ pub struct LineHistory<Id = CallId> {
     /// The latest round of overtaking, in which later calls of a chain are sent before its failing first call.
     overtaking_round: Option<Round>,
     pub throttled_calls: ThrottledCalls<Id>,
-    /// The pause that the line keeps even if it has no call left, and its end.
+    /// The pause that the queue keeps even if it has no call left, and its end.
     kept_pause: Option<(Pause, BootInstant)>,
-    /// Counts probes, in order to pick them from different parts of the line.
+    /// Counts probes, in order to pick them from different parts of the queue.
     pub probes: usize,
     /// The requests that batches have saved, less the batches that the vendor has rejected.
     pub saved_requests: i64,
@@ -86,14 +86,14 @@ pub struct FailedAttempt<Id = CallId> {
     /// An earlier failure was blamed on this call.
     pub has_used_tries: bool,
     pub accepted_at: Millis,
-    /// The line is paused, and the attempt was to test it.
+    /// The queue is paused, and the attempt was to test it.
     pub is_probe: bool,
     /// The call was sent ahead of a failing call of its chain.
     pub is_overtaking: bool,
     pub untried: UntriedCalls,
 }
 
-/// Whether the line has other calls that have not failed yet.
+/// Whether the queue has other calls that have not failed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UntriedCalls {
     None,
@@ -102,7 +102,7 @@ pub enum UntriedCalls {
     Some,
 }
 
-/// Whether a failure concerns one call or all calls of its line.
+/// Whether a failure concerns one call or all calls of its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureScope {
     /// Only this call fails. The failure counts towards its retry limit, or ends it.
@@ -111,13 +111,13 @@ pub enum FailureScope {
     Undecided,
     /// The next call of the chain goes first, and its result decides.
     TestWithNextCall,
-    /// Probably all calls fail, so the line pauses.
+    /// Probably all calls fail, so the queue pauses.
     AllCalls,
 }
 
-impl<Id> Default for LineHistory<Id> {
+impl<Id> Default for QueueHistory<Id> {
     fn default() -> Self {
-        LineHistory {
+        QueueHistory {
             failed_calls: HashMap::new(),
             failed_in_a_row: HashSet::new(),
             failing_since: None,
@@ -132,7 +132,7 @@ impl<Id> Default for LineHistory<Id> {
     }
 }
 
-impl<Id: Copy + Ord + std::hash::Hash> LineHistory<Id> {
+impl<Id: Copy + Ord + std::hash::Hash> QueueHistory<Id> {
     pub fn has_unanswered_attempt(&self, id: Id) -> bool {
         self.failed_calls.get(&id).is_some_and(|failed_call| failed_call.has_unanswered_attempt)
     }
@@ -263,7 +263,7 @@ impl<Id: Copy + Ord + std::hash::Hash> LineHistory<Id> {
         self.failing_since.map_or(Duration::ZERO, |since| now - since)
     }
 
-    /// Remembers the line's pause after a write has ended as `unknown`. The store clears the pause of an empty line. Without this
+    /// Remembers the queue's pause after a write has ended as `unknown`. The store clears the pause of an empty queue. Without this
     /// copy, writes that arrive one at a time during an outage would all be sent, and end as `unknown` too.
     pub fn keep_pause(&mut self, pause: &Pause, now: BootInstant) {
         self.kept_pause = Some((pause.clone(), now + pause.lasts));
@@ -287,7 +287,7 @@ impl<Id: Copy + Ord + std::hash::Hash> LineHistory<Id> {
     }
 
     /// Whether to blame the call although no success of another call proves its fault. Otherwise a bad call that is alone in its
-    /// line would be retried forever. The call has failed `failures` times over the time `lasted`.
+    /// queue would be retried forever. The call has failed `failures` times over the time `lasted`.
     fn is_blamed_without_proof(&self, attempt: &FailedAttempt<Id>, failures: u32, lasted: Duration) -> bool {
         let is_alone = attempt.untried == UntriedCalls::None;
         let is_vendor_error = attempt.cause == Cause::Vendor;
@@ -338,15 +338,15 @@ mod tests {
     const ACCEPTED_AT: Millis = 0;
     const SUCCEEDED_AT: Millis = 1;
 
-    /// A line whose clock advances by a second with each attempt.
-    struct Line {
-        history: LineHistory<u32>,
+    /// A queue whose clock advances by a second with each attempt.
+    struct CallQueue {
+        history: QueueHistory<u32>,
         now: Instant,
     }
 
-    impl Line {
-        fn new() -> Line {
-            Line { history: LineHistory::default(), now: Instant::now() }
+    impl CallQueue {
+        fn new() -> CallQueue {
+            CallQueue { history: QueueHistory::default(), now: Instant::now() }
         }
 
         fn succeed(&mut self) {
@@ -378,62 +378,62 @@ mod tests {
     #[test]
     fn failures_are_attributed_to_the_call_itself_if_another_call_succeeds_between_them() {
         for status in [401, 403, 500, 503] {
-            let mut line = Line::new();
-            assert_eq!(line.fail(1, status, UntriedCalls::Some), Undecided);
-            line.succeed();
-            assert_eq!(line.fail(1, status, UntriedCalls::Some), ThisCall);
+            let mut queue = CallQueue::new();
+            assert_eq!(queue.fail(1, status, UntriedCalls::Some), Undecided);
+            queue.succeed();
+            assert_eq!(queue.fail(1, status, UntriedCalls::Some), ThisCall);
         }
     }
 
     #[test]
     fn a_retry_after_delays_other_calls_only_from_the_second_refusal_in_a_row() {
-        let mut line = Line::new();
+        let mut queue = CallQueue::new();
         let (others_ready, none_ready) = (true, false);
-        assert!(line.history.backs_off_alone(1, others_ready));
-        assert!(!line.history.backs_off_alone(1, none_ready));
+        assert!(queue.history.backs_off_alone(1, others_ready));
+        assert!(!queue.history.backs_off_alone(1, none_ready));
 
         // Call 1 is throttled, so a rate limit error of call 2 would be the second in a row.
         let retry_after = Duration::from_secs(3_600);
         let blocks_later_writes = false;
-        line.history.throttled_calls.record(1, retry_after, blocks_later_writes, line.now);
-        assert!(line.history.may_throttling_affect_all(1));
-        assert!(!line.history.backs_off_alone(2, others_ready));
-        assert!(line.history.is_worth_keeping(line.now + retry_after));
+        queue.history.throttled_calls.record(1, retry_after, blocks_later_writes, queue.now);
+        assert!(queue.history.may_throttling_affect_all(1));
+        assert!(!queue.history.backs_off_alone(2, others_ready));
+        assert!(queue.history.is_worth_keeping(queue.now + retry_after));
 
-        line.succeed();
-        assert!(!line.history.may_throttling_affect_all(1));
-        assert!(line.history.backs_off_alone(1, none_ready));
-        assert!(line.history.backs_off_alone(2, others_ready));
+        queue.succeed();
+        assert!(!queue.history.may_throttling_affect_all(1));
+        assert!(queue.history.backs_off_alone(1, none_ready));
+        assert!(queue.history.backs_off_alone(2, others_ready));
     }
 
     #[test]
     fn no_call_becomes_a_dead_letter_while_the_account_has_no_credit() {
-        let mut line = Line::new();
+        let mut queue = CallQueue::new();
         for id in (1..=5).cycle().take(50) {
             let attempt = FailedAttempt { is_by_error_rule: true, ..attempt(id, 403, UntriedCalls::None) };
-            assert_ne!(line.history.record_failure(attempt, line.now), ThisCall);
+            assert_ne!(queue.history.record_failure(attempt, queue.now), ThisCall);
         }
     }
 
     #[test]
     fn five_different_calls_that_fail_in_a_row_pause_their_queue() {
-        let mut line = Line::new();
-        let findings = [1, 2, 3, 4, 5].map(|id| line.fail(id, 403, UntriedCalls::Some));
+        let mut queue = CallQueue::new();
+        let findings = [1, 2, 3, 4, 5].map(|id| queue.fail(id, 403, UntriedCalls::Some));
         assert_eq!(findings, [Undecided, Undecided, Undecided, Undecided, AllCalls]);
         // While seven calls keep failing, none of them is blamed, even after `OUTAGE_MAX`.
-        assert!((0..10_000).all(|n| line.fail(n % 7, 500, UntriedCalls::Some) == AllCalls));
+        assert!((0..10_000).all(|n| queue.fail(n % 7, 500, UntriedCalls::Some) == AllCalls));
     }
 
     #[test]
     fn a_late_success_of_an_earlier_call_does_not_reset_the_count_of_consecutive_failures() {
-        let mut line = Line::new();
-        let sent_at = line.now;
+        let mut queue = CallQueue::new();
+        let sent_at = queue.now;
         for id in 1..=4 {
-            line.fail(id, 503, UntriedCalls::Some);
+            queue.fail(id, 503, UntriedCalls::Some);
         }
-        line.history.record_success(sent_at, SUCCEEDED_AT);
+        queue.history.record_success(sent_at, SUCCEEDED_AT);
         assert_eq!(
-            [line.fail(5, 503, UntriedCalls::Some), line.fail(1, 503, UntriedCalls::Some)],
+            [queue.fail(5, 503, UntriedCalls::Some), queue.fail(1, 503, UntriedCalls::Some)],
             [AllCalls; 2]
         );
     }
@@ -441,32 +441,32 @@ mod tests {
     #[test]
     fn without_other_traffic_the_http_status_decides_if_a_failure_is_attributed_to_the_call() {
         let twice = |status| {
-            let mut line = Line::new();
-            [1, 1].map(|id| line.fail(id, status, UntriedCalls::None))
+            let mut queue = CallQueue::new();
+            [1, 1].map(|id| queue.fail(id, status, UntriedCalls::None))
         };
         assert_eq!(twice(403), [Undecided, ThisCall]);
         assert_eq!(twice(500), [ThisCall, ThisCall]);
         // A 401 is never blamed on the call. A 503 is blamed on it after `OUTAGE_MAX`, which is 3,600 attempts of one second.
         for (status, own_after) in [(401, None), (503, Some(3_600))] {
-            let mut line = Line::new();
-            assert_eq!((0..5_000).find(|_| line.fail(1, status, UntriedCalls::None) == ThisCall), own_after);
+            let mut queue = CallQueue::new();
+            assert_eq!((0..5_000).find(|_| queue.fail(1, status, UntriedCalls::None) == ThisCall), own_after);
         }
     }
 
     #[test]
     fn three_401s_are_attributed_to_the_call_itself_if_the_credential_worked_before() {
-        let mut line = Line::new();
-        line.succeed();
-        line.fail(1, 401, UntriedCalls::None);
-        line.fail(1, 401, UntriedCalls::None);
-        assert_eq!(line.fail(1, 401, UntriedCalls::None), ThisCall);
+        let mut queue = CallQueue::new();
+        queue.succeed();
+        queue.fail(1, 401, UntriedCalls::None);
+        queue.fail(1, 401, UntriedCalls::None);
+        assert_eq!(queue.fail(1, 401, UntriedCalls::None), ThisCall);
     }
 
     #[test]
     fn repeated_401s_for_one_write_occasionally_let_the_next_write_be_sent_first() {
-        let mut line = Line::new();
+        let mut queue = CallQueue::new();
         let asked: Vec<_> =
-            (1..=25).filter(|_| line.fail(1, 401, UntriedCalls::Blocked) == TestWithNextCall).collect();
+            (1..=25).filter(|_| queue.fail(1, 401, UntriedCalls::Blocked) == TestWithNextCall).collect();
         assert_eq!(asked, [2, 7, 10, 20]);
     }
 }

@@ -11,7 +11,7 @@ use tokio::{sync::mpsc::UnboundedSender, time::Instant};
 use tollgate_proxy::{Reason, Refusal, toolkit};
 use tollgate_store::{Attempt, CallId};
 
-use crate::{history::LineHistory, progress::Progress, store_error};
+use crate::{history::QueueHistory, progress::Progress, store_error};
 
 /// The hooks for one request, which is a single call or a batch.
 pub struct Journal {
@@ -23,11 +23,11 @@ pub struct Journal {
     pub sent_at: Option<Instant>,
 
     pub(crate) id: CallId,
-    /// The recent successes and failures of the line's calls.
-    pub(crate) history: Arc<Mutex<LineHistory>>,
-    /// Whether other calls of the line were ready beside this one.
+    /// The recent successes and failures of the queue's calls.
+    pub(crate) history: Arc<Mutex<QueueHistory>>,
+    /// Whether other calls of the queue were ready beside this one.
     pub(crate) are_others_ready: bool,
-    /// The channel to the task that sends the line.
+    /// The channel to the task that sends the queue.
     pub(crate) progress: UnboundedSender<(CallId, Progress)>,
 }
 
@@ -53,7 +53,7 @@ impl Journal {
 
     /// Commits that the call is being sent. The call must not be sent unless this succeeds.
     async fn begin(&mut self) -> Result<(), Refusal> {
-        // Ignore a closed channel, because the line's task may have ended.
+        // Ignore a closed channel, because the queue's task may have ended.
         let _ = self.progress.send((self.id, Progress::Granted));
         let has_begun = self.attempt.begin_with(&mut self.rest_of_batch).await.map_err(store_error)?;
         if !has_begun {

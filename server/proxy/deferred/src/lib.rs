@@ -12,16 +12,16 @@
 //! A call takes these steps:
 //!
 //! 1. [`request`] reads the caller's headers, [`new_call`] gives the call its stored form, and [`accept`] stores it.
-//! 2. [`dispatch`] claims the lines that have work, and [`line`] keeps the first few calls of each line waiting for a permit.
+//! 2. [`dispatch`] claims the queues that have work, and [`queue`] keeps the first few calls of each queue waiting for a permit.
 //! 3. [`attempt`] loads a call, [`journal`] commits that it is being sent, [`replay`] sends it, and [`response`] reads the
 //!    result. If [`batch_plan`] has found calls that fit a vendor's batch endpoint, [`merge`] sends them as one request.
-//! 4. [`retry_policy`] decides whether the call finishes or is retried, by the rules in [`consequence`], and tells the line with a
-//!    [`progress`] message. To tell a bad call from an outage, it compares the line's calls: see [`history`], [`throttled_calls`]
+//! 4. [`retry_policy`] decides whether the call finishes or is retried, by the rules in [`consequence`], and tells the queue with a
+//!    [`progress`] message. To tell a bad call from an outage, it compares the queue's calls: see [`history`], [`throttled_calls`]
 //!    and [`overtaking`].
 //! 5. [`callback`] delivers the result, and [`api`] serves results and operators under `/_calls`.
 //!
-//! [`backlog`] sums up the lines and their [`pauses`]. [`forecast`] estimates when a call will be sent, from the cost of its
-//! line's requests ([`demand`]), the competing lines ([`competitors`]) and the quota that is left ([`usage`]).
+//! [`backlog`] sums up the queues and their [`pauses`]. [`forecast`] estimates when a call will be sent, from the cost of its
+//! queue's requests ([`demand`]), the competing queues ([`competitors`]) and the quota that is left ([`usage`]).
 //!
 //! The store also keeps the proxy's OAuth tokens ([`grants`]) and its customers' secrets ([`tenants`]). [`extension`] plugs all
 //! this into the proxy.
@@ -44,12 +44,12 @@ mod grants;
 mod history;
 mod journal;
 mod limit_sizes;
-mod line;
 mod merge;
 mod new_call;
 mod overtaking;
 mod pauses;
 mod progress;
+mod queue;
 mod replay;
 mod request;
 mod response;
@@ -72,10 +72,10 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tollgate_proxy::{Reason, Refusal};
-use tollgate_store::{Error, LineId, Store};
+use tollgate_store::{Error, QueueId, Store};
 
 pub use self::grants::StoredGrants;
-use self::{backlog::Snapshot, gauges::Gauges, history::LineHistory, usage::Usage};
+use self::{backlog::Snapshot, gauges::Gauges, history::QueueHistory, usage::Usage};
 pub use self::{callback::Callbacks, extension::DeferralExtension};
 
 /// The largest body of a deferred request, and of a stored response.
@@ -91,14 +91,14 @@ const LARGE_BODIES_MAX: usize = 4;
 pub struct Deferred {
     store: Store,
     callbacks: Option<Callbacks>,
-    /// The lines that this proxy is sending, each with a signal for new calls.
-    lines: Mutex<HashMap<LineId, Arc<Notify>>>,
-    /// The successes and failures of recently active lines.
-    histories: Mutex<HashMap<LineId, Arc<Mutex<LineHistory>>>>,
-    /// Notified when a line that this proxy is not sending may have work.
+    /// The queues that this proxy is sending, each with a signal for new calls.
+    queues: Mutex<HashMap<QueueId, Arc<Notify>>>,
+    /// The successes and failures of recently active queues.
+    histories: Mutex<HashMap<QueueId, Arc<Mutex<QueueHistory>>>>,
+    /// Notified when a queue that this proxy is not sending may have work.
     has_work: Notify,
-    /// Whether this proxy sends as many lines as it can, so that they must take turns.
-    is_at_line_limit: AtomicBool,
+    /// Whether this proxy sends as many queues as it can, so that they must take turns.
+    is_at_queue_limit: AtomicBool,
     /// Limits the memory of loaded calls to `SENDING_BYTES`.
     sending_bytes: Semaphore,
     /// These two each admit `LARGE_BODIES_MAX` large bodies into memory.
@@ -124,10 +124,10 @@ impl Deferred {
         Deferred {
             store,
             callbacks,
-            lines: Mutex::default(),
+            queues: Mutex::default(),
             histories: Mutex::default(),
             has_work: Notify::new(),
-            is_at_line_limit: AtomicBool::new(false),
+            is_at_queue_limit: AtomicBool::new(false),
             sending_bytes: Semaphore::new(SENDING_BYTES),
             large_requests: Semaphore::new(LARGE_BODIES_MAX),
             large_responses: Semaphore::new(LARGE_BODIES_MAX),
@@ -141,9 +141,9 @@ impl Deferred {
         }
     }
 
-    /// Announces a new call to the line's task, or to the loop that claims lines if this proxy is not sending that line.
-    fn wake(&self, line: LineId) {
-        match self.lines.lock().get(&line) {
+    /// Announces a new call to the queue's task, or to the loop that claims queues if this proxy is not sending that queue.
+    fn wake(&self, queue: QueueId) {
+        match self.queues.lock().get(&queue) {
             Some(has_new_calls) => has_new_calls.notify_one(),
             None => self.has_work.notify_one(),
         }

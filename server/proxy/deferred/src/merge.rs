@@ -1,12 +1,12 @@
 //! Merges deferred calls into one request to a vendor's batch endpoint, sends it, and stores the next state of each call.
 //!
-//! The calls of a batch are its *members*. If the batch fails as a whole, all members go back to their line.
+//! The calls of a batch are its *members*. If the batch fails as a whole, all members go back to their queue.
 //! Otherwise the response is split, and each member gets its own part. A member that the response does not mention is
 //! *unaccounted*.
 //!
 //! The type [`Attempt`] is the store's handle for changing a member's state during an attempt, whereas [`BatchAttempt`] only describes how the vendor responded to the whole batch.
 //!
-//! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which tells the line how
+//! A request has two results: a [`NextState`] for each member, which is stored, and one [`Progress`], which tells the queue how
 //! to continue.
 //!
 //! **Invariant:** a call's data is sent only after that call has been committed as `sending`. No step needs to be atomic across
@@ -126,7 +126,7 @@ async fn put_back(replayer: &Replayer, members: Vec<&mut Attempt>, delay: Durati
     join_all(steps).await;
 }
 
-/// Stores the next state of each call of a batch that was sent, and returns how the line continues.
+/// Stores the next state of each call of a batch that was sent, and returns how the queue continues.
 async fn store_results(
     replayer: &Replayer,
     mut members: Vec<&mut Attempt>,
@@ -155,7 +155,7 @@ async fn store_results(
             put_back(replayer, members, delay).await;
             Progress::Retry(delay)
         }
-        // The vendor or the credential has failed, so other calls would probably fail too. The line tests that with a few single
+        // The vendor or the credential has failed, so other calls would probably fail too. The queue tests that with a few single
         // calls (probes), and takes the pause if they fail.
         BatchConsequence::NotPerformed { send_unbatched } => {
             sent.log_and_finish();
@@ -166,7 +166,7 @@ async fn store_results(
             Progress::NeedsProbes(pause)
         }
         // The vendor has rejected some records without saying which. Smaller batches narrow them down. No call has finished,
-        // but the vendor works, so the line counts as having advanced.
+        // but the vendor works, so the queue counts as having advanced.
         BatchConsequence::Halve => {
             sent.log_and_finish();
             replayer.history.lock().saved_requests -= 1;
@@ -176,7 +176,7 @@ async fn store_results(
         }
         BatchConsequence::SplitResponse => {
             let parts = split_response(batch, &sent, members.len());
-            let progress = stop_line_if_unaccounted(replayer, &batch_result, &parts, pause).await;
+            let progress = stop_queue_if_unaccounted(replayer, &batch_result, &parts, pause).await;
             store_parts(replayer, members, parts, sent, sent_at).await;
             progress
         }
@@ -205,8 +205,8 @@ async fn store_parts(
     join_all(steps).await;
 }
 
-/// Holds or pauses the line if the response omits too many calls. Returns the message for the line.
-async fn stop_line_if_unaccounted(
+/// Holds or pauses the queue if the response omits too many calls. Returns the message for the queue.
+async fn stop_queue_if_unaccounted(
     replayer: &Replayer,
     batch_result: &BatchAttempt,
     parts: &[Part],
@@ -215,11 +215,11 @@ async fn stop_line_if_unaccounted(
     let unaccounted = parts.iter().filter(|part| **part == Part::Unaccounted).count();
     match batch_result.after_split(unaccounted) {
         AfterSplit::Continue => Progress::Advanced,
-        AfterSplit::HoldLine => {
-            hold_line(replayer, unaccounted).await;
+        AfterSplit::HoldQueue => {
+            hold_queue(replayer, unaccounted).await;
             Progress::Inconclusive
         }
-        AfterSplit::PauseLine => {
+        AfterSplit::PauseQueue => {
             replayer.history.lock().keep_pause(&pause, BootInstant::now());
             Progress::Paused(pause)
         }
@@ -235,15 +235,15 @@ fn split_response(batch: &Batch<'_>, sent: &SentRequest<'_>, calls: usize) -> Ve
     }
 }
 
-/// Stops the line until an operator resumes it, because a batch response has omitted `unaccounted` calls.
-async fn hold_line(replayer: &Replayer, unaccounted: usize) {
+/// Stops the queue until an operator resumes it, because a batch response has omitted `unaccounted` calls.
+async fn hold_queue(replayer: &Replayer, unaccounted: usize) {
     warn!(
         resource = replayer.labels.resource,
         unaccounted, "the response to a batch does not account for its records"
     );
 
-    // If this fails, the store logs it, and the next such response holds the line.
-    let _ = replayer.deferred.store.hold(replayer.line, UNACCOUNTED).await;
+    // If this fails, the store logs it, and the next such response holds the queue.
+    let _ = replayer.deferred.store.hold(replayer.queue, UNACCOUNTED).await;
 }
 
 /// Gives each half of the calls a batch id that no other call has. Only calls with equal ids are merged.

@@ -13,7 +13,7 @@ use tollgate_proxy::{
     Reason, Refusal,
     toolkit::{Bearer, Call, body_aborted},
 };
-use tollgate_store::{CapacityLimit, Error, Key, LineLabels, NewCall};
+use tollgate_store::{CapacityLimit, Error, Key, NewCall, QueueLabels};
 use tollgate_vendors::route::PRIORITIES;
 
 use crate::{
@@ -38,7 +38,7 @@ pub async fn new_call(
     if was_never_reached {
         deferred.store.heartbeat().await.map_err(store_error)?;
     }
-    let labels = line_labels(call)?;
+    let labels = queue_labels(call)?;
     let body = read_body(call).await?;
     let hash_key = &*deferred.store.key();
     // The tenant may have been removed while the body was arriving.
@@ -112,10 +112,10 @@ fn stored_consumer(call: &Call) -> &String {
     call.head.consumer.as_ref().unwrap_or(&call.params.labels.consumer)
 }
 
-fn line_labels(call: &Call) -> Result<LineLabels, Refusal> {
+fn queue_labels(call: &Call) -> Result<QueueLabels, Refusal> {
     let labels = &call.params.labels;
     let priority = PRIORITIES.iter().find(|(_, priority)| *priority == labels.priority);
-    Ok(LineLabels {
+    Ok(QueueLabels {
         team: match &call.head.bearer {
             Some(bearer) => team(bearer)?.to_owned(),
             None => String::new(),
@@ -127,7 +127,7 @@ fn line_labels(call: &Call) -> Result<LineLabels, Refusal> {
     })
 }
 
-/// Computes the hash by which the store splits calls into separate lines, so that a stuck call does not
+/// Computes the hash by which the store splits calls into separate queues, so that a stuck call does not
 /// delay unrelated calls. It covers the values that select a limit, the vendor credential, the Tollgate token and the batch
 /// endpoint.
 fn partition(call: &Call, batch_plan: Option<&BatchPlan>, hash_key: &Key) -> i64 {

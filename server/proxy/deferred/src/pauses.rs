@@ -1,34 +1,34 @@
-//! Says whether a line is paused, and why.
+//! Says whether a queue is paused, and why.
 //!
 //! Waiting for a rate limit is stored as a
 //! problem, but is not shown as a pause.
 
 use tollgate_proxy::Reason;
 use tollgate_proxy_api::Problem;
-use tollgate_store::Line;
+use tollgate_store::CallQueue;
 
-/// The [hold](tollgate_store::Line::hold) of a line after the vendor's response to a batch has omitted most of the batch's calls.
+/// The [hold](tollgate_store::CallQueue::hold) of a queue after the vendor's response to a batch has omitted most of the batch's calls.
 pub const UNACCOUNTED: &str = "UNACCOUNTED";
 
-/// Whether a line with this problem only waits for a limit.
+/// Whether a queue with this problem only waits for a limit.
 pub fn is_limit(problem: &str) -> bool {
     problem == Reason::RateLimited.code()
 }
 
-/// A message with the cluster's reason for denying permits, if the line is rate-limited.
-pub fn waits_for(line: &Line) -> Option<String> {
-    is_limit(&line.problem).then(|| format!("the calls wait for a permit ({})", line.detail))
+/// A message with the cluster's reason for denying permits, if the queue is rate-limited.
+pub fn waits_for(queue: &CallQueue) -> Option<String> {
+    is_limit(&queue.problem).then(|| format!("the calls wait for a permit ({})", queue.detail))
 }
 
-/// A code and a sentence that say why a line is paused.
-pub fn pause(line: &Line) -> Option<Problem> {
-    if line.hold.is_empty() {
-        if line.problem.is_empty() || is_limit(&line.problem) {
+/// A code and a sentence that say why a queue is paused.
+pub fn pause(queue: &CallQueue) -> Option<Problem> {
+    if queue.hold.is_empty() {
+        if queue.problem.is_empty() || is_limit(&queue.problem) {
             return None;
         }
-        return Some(Problem { reason: line.problem.clone(), message: line.detail.clone() });
+        return Some(Problem { reason: queue.problem.clone(), message: queue.detail.clone() });
     }
-    let message = match line.hold.as_str() {
+    let message = match queue.hold.as_str() {
         "RESTORED" => {
             "the store may be a copy whose calls were already sent; check them, then run `tollgate calls resume`"
         }
@@ -42,5 +42,5 @@ pub fn pause(line: &Line) -> Option<Problem> {
         }
         _ => "a person has paused the calls; run `tollgate calls resume`",
     };
-    Some(Problem { reason: line.hold.clone(), message: message.to_owned() })
+    Some(Problem { reason: queue.hold.clone(), message: message.to_owned() })
 }

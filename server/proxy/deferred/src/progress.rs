@@ -1,24 +1,24 @@
-//! The messages from the calls of a line to the task that sends the line.
+//! The messages from the calls of a queue to the task that sends the queue.
 
 use std::time::Duration;
 
 use tollgate_store::Pause;
 
-/// A message from a call to its line.
+/// A message from a call to its queue.
 pub enum Progress {
     /// The call has its permit.
     Granted,
-    /// The line has advanced: the call has its final state, or its batch was answered and has been split or halved.
+    /// The queue has advanced: the call has its final state, or its batch was answered and has been split or halved.
     Advanced,
     /// The vendor has responded, and the call is due again after this time.
     Retry(Duration),
-    /// The request has ended without showing whether the line works, usually because it was not sent.
+    /// The request has ended without showing whether the queue works, usually because it was not sent.
     Inconclusive,
-    /// The call has failed, and other calls would probably fail too. The line tests that with a few single calls, and takes this
+    /// The call has failed, and other calls would probably fail too. The queue tests that with a few single calls, and takes this
     /// pause if they fail.
     NeedsProbes(Pause),
     /// The call has failed, and the next call of its chain goes first.
     SteppedAside,
-    /// No call of the line can be sent now, so the line takes this pause at once.
+    /// No call of the queue can be sent now, so the queue takes this pause at once.
     Paused(Pause),
 }

@@ -3,7 +3,7 @@
 //! To *replay* a call is to rebuild its request, and send it through the same code as a *direct* call, which is not deferred. Even its first attempt is a replay.
 //!
 //! An attempt has three results: the call's `NextState`, the `Outcome` that is stored for the caller, and the `Progress` that
-//! is reported to the line. A failed write may *step aside*: it lets the next write go first, which would otherwise wait for it.
+//! is reported to the queue. A failed write may *step aside*: it lets the next write go first, which would otherwise wait for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,13 +21,13 @@ use tollgate_proxy::{
     },
 };
 use tollgate_store::{
-    Attempt, CallId, Error, LineId, LineLabels, LoadedCall, LoadedRequest, Outcome, ReadyCall,
+    Attempt, CallId, Error, LoadedCall, LoadedRequest, Outcome, QueueId, QueueLabels, ReadyCall,
 };
 use tollgate_vendors::verdict::{Cause, Performed, Verdict};
 
 use crate::{
     Deferred,
-    history::LineHistory,
+    history::QueueHistory,
     journal::Journal,
     progress::Progress,
     request,
@@ -35,10 +35,10 @@ use crate::{
     retry_policy::{NextState, RetryPolicy},
     sent_request::{SentRequest, refusal_outcome},
     store_error,
-    upstreams::LineUpstreams,
+    upstreams::QueueUpstreams,
 };
 
-/// How long a call waits for its permit before its line is released. It is longer than the cluster's default `ageing`, the wait
+/// How long a call waits for its permit before its queue is released. It is longer than the cluster's default `ageing`, the wait
 /// after which a queued request gains priority.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
@@ -48,22 +48,22 @@ const TIME_TO_PERMIT_MAX: Duration = Duration::from_secs(12);
 
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// One stored call, and what its attempt needs to know about its line.
+/// One stored call, and what its attempt needs to know about its queue.
 pub struct Replayer {
     pub proxy: Arc<Proxy>,
     pub deferred: Arc<Deferred>,
     pub call: ReadyCall,
     /// Further calls to merge with it.
     pub rest_of_batch: Vec<ReadyCall>,
-    pub line: LineId,
-    pub labels: LineLabels,
-    /// Whether the line has calls of different subjects or operations.
-    pub is_overflow_line: bool,
-    /// The recent successes and failures of the line's calls.
-    pub history: Arc<Mutex<LineHistory>>,
-    /// Whether other calls of the line were ready beside this one.
+    pub queue: QueueId,
+    pub labels: QueueLabels,
+    /// Whether the queue has calls of different subjects or operations.
+    pub is_overflow_queue: bool,
+    /// The recent successes and failures of the queue's calls.
+    pub history: Arc<Mutex<QueueHistory>>,
+    /// Whether other calls of the queue were ready beside this one.
     pub are_others_ready: bool,
-    /// The line has a problem, such as a rejected credential, and this call is to test it.
+    /// The queue has a problem, such as a rejected credential, and this call is to test it.
     pub is_probe: bool,
     /// How long the store has known of that problem.
     pub problem_age: Duration,
@@ -76,9 +76,9 @@ impl Replayer {
         RetryPolicy {
             store: &self.deferred.store,
             call: &self.call,
-            line: self.line,
+            queue: self.queue,
             labels: &self.labels,
-            is_overflow_line: self.is_overflow_line,
+            is_overflow_queue: self.is_overflow_queue,
             history: &self.history,
             is_probe: self.is_probe,
             problem_age: self.problem_age,
@@ -154,7 +154,7 @@ impl Replayer {
                 return Err(refusal.clone());
             }
         };
-        // Count the request in the line's statistics only if the attempt has *begun*: the call may be stored as `sending`.
+        // Count the request in the queue's statistics only if the attempt has *begun*: the call may be stored as `sending`.
         journal.attempt.counts_request = journal.attempt.is_begun();
         Ok(SentRequest { call, log_entry, arrived, failure, judgement, answer })
     }
@@ -173,14 +173,16 @@ impl Replayer {
 
     /// Begins the history of `call` with one entry that sums up its earlier attempts, because each attempt builds a new `Call`.
     fn recall_earlier_attempts(&self, call: &mut Call, attempt: &Attempt) {
-        let line = self.history.lock();
+        let queue = self.history.lock();
         let performed = if attempt.may_have_been_performed { Performed::Unknown } else { Performed::No };
         let cause =
-            if attempt.tries > 0 || line.has_failed(self.call.id) { Cause::Vendor } else { Cause::None };
-        let trace = match cause {
-            _ if line.has_unanswered_attempt(self.call.id) => Trace::Slots,
-            Cause::Vendor => Trace::CallId,
-            _ => Trace::None,
+            if attempt.tries > 0 || queue.has_failed(self.call.id) { Cause::Vendor } else { Cause::None };
+        let trace = if queue.has_unanswered_attempt(self.call.id) {
+            Trace::Slots
+        } else if cause == Cause::Vendor {
+            Trace::CallId
+        } else {
+            Trace::None
         };
         call.history.push(FailedAttempt::new(Verdict::new(performed, cause), trace));
     }
@@ -193,7 +195,7 @@ impl Replayer {
         let LoadedRequest { head, body, token } = stored.map_err(store_error)?;
         let request =
             request::restore(&head, body, token.as_deref()).ok_or_else(|| store_error(Error::Damaged))?;
-        let instances = self.proxy.upstreams().of_line(&self.labels).cloned().ok_or_else(|| {
+        let instances = self.proxy.upstreams().of_queue(&self.labels).cloned().ok_or_else(|| {
             Refusal::new(
                 StatusCode::NOT_FOUND,
                 Reason::UnknownUpstream,

@@ -8,7 +8,7 @@ use tollgate_proxy::{
     Body, Refusal,
     toolkit::{AdmittedRequest, CREDENTIALS, Call},
 };
-use tollgate_store::{Head, Key, LineLabels};
+use tollgate_store::{Head, Key, QueueLabels};
 
 use crate::{Deferred, no_store};
 
@@ -100,7 +100,7 @@ impl Deferral {
 
     /// Builds the request head for the store. The consumer and priority become headers, so that a new configuration cannot change
     /// them.
-    pub(crate) fn into_head(self, call: &Call, labels: &LineLabels) -> Head {
+    pub(crate) fn into_head(self, call: &Call, labels: &QueueLabels) -> Head {
         let mut headers = self.headers;
         // Drop the transport headers, and the Tollgate token, which is stored separately. Without `accept-encoding`, the response
         // is not compressed, so any client can read it later.

@@ -70,7 +70,7 @@ impl<'d> BufferedResponse<'d> {
         Coding::of(&self.head.headers)?.decode(&self.body, BODY_BYTES_MAX)
     }
 
-    /// Builds the result that is stored for the call, with a one-line error message. `records` is set if the vendor has rejected
+    /// Builds the result that is stored for the call, with a one-queue error message. `records` is set if the vendor has rejected
     /// records of a batch write.
     pub fn outcome(&self, judgement: &Judgement) -> Outcome {
         let Judgement { verdict, records, .. } = judgement;

@@ -1,6 +1,6 @@
-//! Decides what happens to a deferred call after an attempt: its next state, its retry delay, and whether its line pauses.
+//! Decides what happens to a deferred call after an attempt: its next state, its retry delay, and whether its queue pauses.
 //!
-//! This module updates the line's history of successes and
+//! This module updates the queue's history of successes and
 //! failures, lets [consequence](crate::consequence) choose the action, and computes the delays.
 
 use std::time::Duration;
@@ -13,24 +13,24 @@ use tollgate_proxy::{
     toolkit::{Call, Failure},
 };
 use tollgate_runtime::clock::BootInstant;
-use tollgate_store::{LineId, LineLabels, Pause, ReadyCall, State, Store};
+use tollgate_store::{Pause, QueueId, QueueLabels, ReadyCall, State, Store};
 use tollgate_vendors::verdict::{Cause, Judgement};
 
 use crate::{
     consequence::{AttemptFacts, Consequence},
-    history::{FailedAttempt, FailureScope, LineHistory, PAUSE_MAX, PAUSE_MIN, UntriedCalls},
+    history::{FailedAttempt, FailureScope, PAUSE_MAX, PAUSE_MIN, QueueHistory, UntriedCalls},
     journal::Journal,
     progress::Progress,
 };
 
-/// A line that is paused by a rate limit resumes this long before its next permit is expected.
+/// A queue that is paused by a rate limit resumes this long before its next permit is expected.
 const RESUME_BEFORE_PERMIT: Duration = Duration::from_secs(5);
 
 /// The longest pause while the cluster is unavailable or has paused the resource.
 const CLUSTER_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The longest delay for a call in an overflow line (see `is_overflow_line`) after a refusal that concerns only some calls.
-const OVERFLOW_LINE_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The longest delay for a call in an overflow queue (see `is_overflow_queue`) after a refusal that concerns only some calls.
+const OVERFLOW_QUEUE_DELAY_MAX: Duration = Duration::from_secs(600);
 
 /// The cap on a vendor's `Retry-After` that delays only one call.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
@@ -41,25 +41,25 @@ const BACKOFF_ATTEMPTS_MAX: u32 = 4;
 /// If the resource's retry budget is spent, a call waits until the budget is renewed.
 const BUDGET_RENEWED_WITHIN: Duration = Duration::from_secs(10);
 
-/// One stored call, and the facts about its line that decide whether it is retried.
+/// One stored call, and the facts about its queue that decide whether it is retried.
 pub struct RetryPolicy<'a> {
     pub store: &'a Store,
     pub call: &'a ReadyCall,
-    pub line: LineId,
-    pub labels: &'a LineLabels,
-    /// Whether the line has calls of different subjects or operations, which may wait for different limits.
-    pub is_overflow_line: bool,
-    pub history: &'a Mutex<LineHistory>,
-    /// Whether the call was sent to test if a failing line works again.
+    pub queue: QueueId,
+    pub labels: &'a QueueLabels,
+    /// Whether the queue has calls of different subjects or operations, which may wait for different limits.
+    pub is_overflow_queue: bool,
+    pub history: &'a Mutex<QueueHistory>,
+    /// Whether the call was sent to test if a failing queue works again.
     pub is_probe: bool,
-    /// How long the line has had its current problem.
+    /// How long the queue has had its current problem.
     pub problem_age: Duration,
 }
 
-/// What to do with a call and with its line. For a call that was sent, this is its [`Consequence`] with the delays filled in.
+/// What to do with a call and with its queue. For a call that was sent, this is its [`Consequence`] with the delays filled in.
 pub struct Decision {
     pub next: NextState,
-    /// Tells the line whether to continue, to probe with other calls, or to pause.
+    /// Tells the queue whether to continue, to probe with other calls, or to pause.
     pub progress: Progress,
 }
 
@@ -95,7 +95,7 @@ impl Decision {
         Decision { next: NextState::Wait(delay), progress: Progress::Retry(delay) }
     }
 
-    /// The call goes back to its line without a delay of its own. `progress` says whether the line pauses.
+    /// The call goes back to its queue without a delay of its own. `progress` says whether the queue pauses.
     fn requeue(progress: Progress) -> Decision {
         Decision { next: NextState::Wait(Duration::ZERO), progress }
     }
@@ -137,14 +137,14 @@ impl RetryPolicy<'_> {
     pub fn decide_unsent(&self, refusal: &Refusal) -> Decision {
         let was_stored_with_token = !self.labels.team.is_empty();
         match refusal.reason {
-            // In the first two cases, other calls of the line can still get permits, so the line does not pause.
+            // In the first two cases, other calls of the queue can still get permits, so the queue does not pause.
             _ if refusal.concerns_only_this_call => {
                 Decision::retry(refusal.retry_after.unwrap_or(PAUSE_MAX).min(PAUSE_MAX))
             }
-            _ if self.is_overflow_line && refusal.concerns_some_calls => Decision::retry(
-                refusal.retry_after.unwrap_or(OVERFLOW_LINE_DELAY_MAX).min(OVERFLOW_LINE_DELAY_MAX),
+            _ if self.is_overflow_queue && refusal.concerns_some_calls => Decision::retry(
+                refusal.retry_after.unwrap_or(OVERFLOW_QUEUE_DELAY_MAX).min(OVERFLOW_QUEUE_DELAY_MAX),
             ),
-            // Pause instead of failing the call, because the team can resume the line with another Tollgate token.
+            // Pause instead of failing the call, because the team can resume the queue with another Tollgate token.
             Reason::Unauthenticated if was_stored_with_token => {
                 let detail = "their token was revoked or has expired; run `tollgate calls resume` with a valid token of the team";
                 Decision::requeue(Progress::Paused(Pause {
@@ -160,7 +160,7 @@ impl RetryPolicy<'_> {
             | Reason::Damaged => Decision::finish(State::Failed),
             // `WrongState` means that the call was cancelled, paused or taken by another proxy while it waited.
             Reason::ShuttingDown | Reason::WrongState => Decision::requeue(Progress::Inconclusive),
-            // Any other cause, such as a limit or an unavailable cluster, also stops the line's other calls.
+            // Any other cause, such as a limit or an unavailable cluster, also stops the queue's other calls.
             _ => Decision::requeue(Progress::Paused(self.pause_after_refusal(refusal))),
         }
     }
@@ -186,7 +186,7 @@ impl RetryPolicy<'_> {
 
         match facts.consequence(scope) {
             Consequence::Finish(state) => Decision::finish(state),
-            Consequence::FinishAndPauseLine(state) => {
+            Consequence::FinishAndPauseQueue(state) => {
                 let pause = self.pause_after_attempt(classified);
                 self.history.lock().keep_pause(&pause, BootInstant::now());
                 Decision { next: NextState::Finish(state), progress: Progress::Paused(pause) }
@@ -196,7 +196,7 @@ impl RetryPolicy<'_> {
                 Decision::retry(classified.short_backoff(journal.attempt.earlier_attempts()))
             }
             Consequence::RetryAfterBackoff => Decision::retry(classified.backoff(journal.attempt.tries)),
-            Consequence::PauseLine => {
+            Consequence::PauseQueue => {
                 Decision::requeue(Progress::Paused(self.pause_after_attempt(classified)))
             }
             Consequence::ProbeWithOtherCalls => {
@@ -209,7 +209,7 @@ impl RetryPolicy<'_> {
         }
     }
 
-    /// Adds a rate limit response to the line's history, and decides how long the call waits.
+    /// Adds a rate limit response to the queue's history, and decides how long the call waits.
     fn record_throttling_and_retry(&self, classified: &ClassifiedAttempt<'_>, journal: &Journal) -> Decision {
         let retry_after = classified.judgement.report.retry_after.unwrap_or(Duration::ZERO);
         // If the vendor names an exhausted limit, later writes would wait anyway, so this call is not what blocks them.
@@ -230,7 +230,7 @@ impl RetryPolicy<'_> {
         Decision::retry(classified.short_backoff(journal.attempt.earlier_attempts()).max(own_wait))
     }
 
-    /// Adds a failed attempt to the line's history, and returns which calls the failure affects.
+    /// Adds a failed attempt to the queue's history, and returns which calls the failure affects.
     async fn record_failure(&self, classified: &ClassifiedAttempt<'_>, facts: &AttemptFacts) -> FailureScope {
         let attempt = FailedAttempt {
             id: self.call.id,
@@ -248,11 +248,11 @@ impl RetryPolicy<'_> {
         self.history.lock().record_failure(attempt, Instant::now())
     }
 
-    /// Whether the line has calls that have not failed yet. If the store fails, assumes so, which blames no call.
+    /// Whether the queue has calls that have not failed yet. If the store fails, assumes so, which blames no call.
     async fn untried(&self) -> UntriedCalls {
         let failed_or_throttled = self.history.lock().failed_or_throttled_count();
         // Read enough calls to get past all failed calls and this call, and to find one more.
-        let Ok(open) = self.store.open_calls(self.line, failed_or_throttled + 2).await else {
+        let Ok(open) = self.store.open_calls(self.queue, failed_or_throttled + 2).await else {
             return UntriedCalls::Some;
         };
         let history = self.history.lock();
@@ -264,7 +264,7 @@ impl RetryPolicy<'_> {
         }
     }
 
-    /// The pause of the line after a failed attempt.
+    /// The pause of the queue after a failed attempt.
     pub fn pause_after_attempt(&self, classified: &ClassifiedAttempt<'_>) -> Pause {
         let status = match classified.answer {
             Ok(status) => status,
@@ -282,12 +282,12 @@ impl RetryPolicy<'_> {
         Pause { problem: reason.code(), detail, lasts: self.pause_length(), next_permit_in: None }
     }
 
-    /// The pause of the line after the proxy has refused to send a call.
+    /// The pause of the queue after the proxy has refused to send a call.
     pub fn pause_after_refusal(&self, refusal: &Refusal) -> Pause {
         let next_permit_in = if refusal.reason == Reason::RateLimited { refusal.retry_after } else { None };
         let lasts = match next_permit_in {
             Some(wait) => wait.saturating_sub(RESUME_BEFORE_PERMIT).clamp(PAUSE_MIN, PAUSE_MAX),
-            // Asking the cluster costs the vendor nothing, so the line notices soon when these causes end.
+            // Asking the cluster costs the vendor nothing, so the queue notices soon when these causes end.
             None if matches!(refusal.reason, Reason::Paused | Reason::ClusterUnavailable) => {
                 self.pause_length().min(CLUSTER_PAUSE_MAX)
             }

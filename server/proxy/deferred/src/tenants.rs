@@ -22,10 +22,10 @@ use tollgate_proxy::{
     tenants::{TenantSecrets, apply_change},
     toolkit::{Context, DECISION_TIME},
 };
-use tollgate_store::{Error, Line, NO_CREDENTIAL, TenantRow, TenantWrite};
+use tollgate_store::{CallQueue, Error, NO_CREDENTIAL, TenantRow, TenantWrite};
 use tracing::{debug, warn};
 
-use crate::{Deferred, line::POLL_PAUSE, store_error, upstreams::LineUpstreams};
+use crate::{Deferred, queue::POLL_PAUSE, store_error, upstreams::QueueUpstreams};
 
 /// How many tenants' versions are compared with the cluster's concurrently.
 const CHECKS_AT_ONCE: usize = 256;
@@ -212,33 +212,34 @@ impl Deferred {
         Ok(())
     }
 
-    /// Holds the lines whose tenant has neither stored secrets nor a credential file. An operator must resume them, because a credential file that appears later may belong to another customer.
-    pub(crate) async fn hold_lines_without_credential(
+    /// Holds the queues whose tenant has neither stored secrets nor a credential file. An operator must resume them, because a credential file that appears later may belong to another customer.
+    pub(crate) async fn hold_queues_without_credential(
         &self,
         context: &Context,
         upstreams: &Upstreams,
-        lines: &[Line],
+        queues: &[CallQueue],
     ) -> Result<(), Error> {
-        // The check reads files, so cache its result for tenants that have many lines.
+        // The check reads files, so cache its result for tenants that have many queues.
         let mut lacks_by_tenant = HashMap::new();
-        for line in lines {
-            // Skip a line that has no unfinished calls, or is already paused for this reason.
-            if line.counts.open() == 0 || line.hold == NO_CREDENTIAL {
+        for queue in queues {
+            // Skip a queue that has no unfinished calls, or is already paused for this reason.
+            if queue.counts.open() == 0 || queue.hold == NO_CREDENTIAL {
                 continue;
             }
-            let Some(upstream) = upstreams.of_line(&line.labels).map(|instances| &instances.upstream) else {
+            let Some(upstream) = upstreams.of_queue(&queue.labels).map(|instances| &instances.upstream)
+            else {
                 continue;
             };
-            let Some(tenant) = upstream.tenant_of(&line.labels.resource) else { continue };
+            let Some(tenant) = upstream.tenant_of(&queue.labels.resource) else { continue };
             let lacks_credential = *lacks_by_tenant
                 .entry((&upstream.prefix, tenant))
                 .or_insert_with(|| upstream.lacks_credential(tenant));
             if lacks_credential {
                 // Another proxy may have connected the tenant just now.
                 self.copy_new_changes(context).await?;
-                if upstream.lacks_credential(tenant) && self.store.hold_without_credential(line.id).await? {
+                if upstream.lacks_credential(tenant) && self.store.hold_without_credential(queue.id).await? {
                     warn!(
-                        resource = line.labels.resource,
+                        resource = queue.labels.resource,
                         "a tenant has no credential, so its deferred calls are paused"
                     );
                 }

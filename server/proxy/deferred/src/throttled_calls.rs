@@ -1,4 +1,4 @@
-//! Remembers the unfinished calls of a line that the vendor has rate-limited.
+//! Remembers the unfinished calls of a queue that the vendor has rate-limited.
 //!
 //! A vendor may have a limit for each record or recipient. So at first only the throttled call waits, and untried calls go before
 //! it. The cluster delays all calls only if the next call is throttled too. A write that must keep its order cannot be passed, so a
@@ -62,7 +62,7 @@ impl<Id: Copy + Ord> ThrottledCalls<Id> {
         self.by_call.get(&id).map(|call| call.last_at)
     }
 
-    /// Whether untried calls go before this call. Otherwise the retries of many throttled calls would use up the line's permits.
+    /// Whether untried calls go before this call. Otherwise the retries of many throttled calls would use up the queue's permits.
     pub fn goes_last(&self, id: Id, now: Instant) -> bool {
         self.last_at(id).is_some_and(|throttled_at| now < throttled_at + GOES_LAST_FOR)
     }

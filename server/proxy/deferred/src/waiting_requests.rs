@@ -1,4 +1,4 @@
-//! Decides how many requests of a line wait for a permit at a time.
+//! Decides how many requests of a queue wait for a permit at a time.
 //!
 //! Only about as many wait as were granted in the last two seconds. That is enough to use the whole rate. More requests would wait
 //! longer, and the cluster's queue lets a request that has waited long go before more urgent ones. If the cluster is far away, more

@@ -1,31 +1,31 @@
-//! Stores new calls: finds repeated idempotency keys, enforces the bounds, and puts each call into its line and chain.
+//! Stores new calls: finds repeated idempotency keys, enforces the bounds, and puts each call into its queue and chain.
 //!
-//! Lines with equal labels (team, upstream, resource, consumer and priority) form a *family*, with one line for each
-//! [`NewCall::partition`]. For example, a job's calls for two users get two lines, so that one user's limit does not delay the other.
+//! Queues with equal labels (team, upstream, resource, consumer and priority) form a *family*, with one queue for each
+//! [`NewCall::partition`]. For example, a job's calls for two users get two queues, so that one user's limit does not delay the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use crate::{
-    CallId, CallbackState, ExistingCall, LineId, LineLabels, NewCall, Position, Result, State, Store,
+    CallId, CallbackState, ExistingCall, NewCall, Position, QueueId, QueueLabels, Result, State, Store,
     call_row::{CallRow, first_calls, placeholder_key},
     capacity::{CapacityLimit, Usage},
     change::Change,
     cipher::Part,
     imports,
     keys::{CallsByKey, Identity},
-    lines, pauses, reruns,
+    pauses, queues, reruns,
     sql::{Database, Value, non_zero, values},
 };
 
 /// The size of a call's rows and index entries, apart from its encrypted parts.
 const OVERHEAD_BYTES: usize = 300;
 
-/// The maximum number of a family's lines that have unfinished calls. Calls of further partitions share one *overflow line*.
-const BUSY_LINES_MAX: i64 = 64;
-/// The same maximum for all lines of a family, including those that have only finished calls.
-const LINES_MAX: i64 = 256;
+/// The maximum number of a family's queues that have unfinished calls. Calls of further partitions share one *overflow queue*.
+const BUSY_QUEUES_MAX: i64 = 64;
+/// The same maximum for all queues of a family, including those that have only finished calls.
+const QUEUES_MAX: i64 = 256;
 
 /// The store's answer to a new call.
 #[derive(Debug)]
@@ -40,12 +40,12 @@ pub enum Acceptance {
 
 /// A new call, encrypted and hashed. As in the tables, the hash 0 means "none".
 pub(crate) struct SealedCall {
-    labels: LineLabels,
-    /// A hash of the labels. It is also the id of the family's overflow line.
+    labels: QueueLabels,
+    /// A hash of the labels. It is also the id of the family's overflow queue.
     family: i64,
-    /// The id of the line for the call's partition.
-    own_line: LineId,
-    /// The call's encoded cost. A new line keeps it as the cost of a typical call.
+    /// The id of the queue for the call's partition.
+    own_queue: QueueId,
+    /// The call's encoded cost. A new queue keeps it as the cost of a typical call.
     demand: String,
     /// The random part of the call's id.
     nonce: i64,
@@ -86,12 +86,12 @@ impl Store {
     fn seal(&self, call: NewCall) -> SealedCall {
         let key = self.key();
         let nonce = rand::random();
-        let LineLabels { team, upstream, resource, consumer, priority } = &call.labels;
+        let QueueLabels { team, upstream, resource, consumer, priority } = &call.labels;
         let family = key.hash(&[team, upstream, resource, consumer, priority].map(String::as_bytes));
         let callback_server = call.callback_server.as_ref();
         SealedCall {
             identity: Identity::of(&call, &key),
-            own_line: key.hash(&[&family.to_le_bytes(), &call.partition.to_le_bytes()]),
+            own_queue: key.hash(&[&family.to_le_bytes(), &call.partition.to_le_bytes()]),
             chain: call.chain.and_then(non_zero),
             inherited_chain: call.inherited_chain,
             batch: call.batch,
@@ -129,18 +129,18 @@ struct PendingInserts {
     replaced: BTreeMap<CallId, CallId>,
     /// The keys that new calls take from earlier calls, which stay in the store.
     taken_keys: Vec<i64>,
-    /// The line of each chain's first call.
-    first_line_by_chain: BTreeMap<i64, LineId>,
-    /// How many calls each line has accepted.
-    accepted_by_line: BTreeMap<LineId, i64>,
-    /// How many more lines each family may get.
-    lines_left_by_family: BTreeMap<i64, i64>,
+    /// The queue of each chain's first call.
+    first_queue_by_chain: BTreeMap<i64, QueueId>,
+    /// How many calls each queue has accepted.
+    accepted_by_queue: BTreeMap<QueueId, i64>,
+    /// How many more queues each family may get.
+    queues_left_by_family: BTreeMap<i64, i64>,
     /// The new rows of `tollgate_calls` and `tollgate_requests`.
     calls: Vec<Vec<Value>>,
     requests: Vec<Vec<Value>>,
 }
 
-/// What has become of a new call. It turns into an [`Acceptance`] once the counts of the lines are written.
+/// What has become of a new call. It turns into an [`Acceptance`] once the counts of the queues are written.
 enum Decision {
     Placed(Placement),
     Refused(Acceptance),
@@ -149,11 +149,11 @@ enum Decision {
 /// Where a call was stored.
 struct Placement {
     id: CallId,
-    line: LineId,
-    /// How many calls the line had accepted before.
+    queue: QueueId,
+    /// How many calls the queue had accepted before.
     place: i64,
-    /// The line of the call that blocks it.
-    blocker: Option<LineId>,
+    /// The queue of the call that blocks it.
+    blocker: Option<QueueId>,
 }
 
 /// What happens to the calls that follow a call that does not fit.
@@ -202,23 +202,23 @@ pub(crate) fn insert(
     to_acceptances(change, decisions)
 }
 
-/// Adds each stored call's position, which is computed from the updated counts of its line.
+/// Adds each stored call's position, which is computed from the updated counts of its queue.
 fn to_acceptances(change: &mut Change<'_>, decisions: Vec<Decision>) -> Result<Vec<Acceptance>> {
-    let mut line_ids = Vec::new();
+    let mut queue_ids = Vec::new();
     for decision in &decisions {
         if let Decision::Placed(placed) = decision {
-            line_ids.push(placed.line);
-            line_ids.extend(placed.blocker);
+            queue_ids.push(placed.queue);
+            queue_ids.extend(placed.blocker);
         }
     }
-    let lines = lines::by_id(change.database, change.shared, line_ids.into_iter())?;
+    let queues = queues::by_id(change.database, change.shared, queue_ids.into_iter())?;
 
     let mut acceptances = Vec::new();
     for decision in decisions {
         acceptances.push(match decision {
             Decision::Placed(placed) => {
-                let blocker = placed.blocker.and_then(|line| lines.get(&line));
-                let position = Position::new(&lines[&placed.line], placed.place, blocker);
+                let blocker = placed.blocker.and_then(|queue| queues.get(&queue));
+                let position = Position::new(&queues[&placed.queue], placed.place, blocker);
                 Acceptance::Stored(placed.id, Box::new(position))
             }
             Decision::Refused(refusal) => refusal,
@@ -230,10 +230,10 @@ fn to_acceptances(change: &mut Change<'_>, decisions: Vec<Decision>) -> Result<V
 impl PendingInserts {
     fn read(change: &mut Change<'_>, calls: &[SealedCall]) -> Result<PendingInserts> {
         let database = &mut *change.database;
-        let accepted_by_line = PendingInserts::read_accepted_counts(database, calls)?;
-        let without_line = calls.iter().filter(|call| !accepted_by_line.contains_key(&call.own_line));
-        let lines_left_by_family =
-            PendingInserts::read_lines_left(database, without_line.map(|call| call.family).collect())?;
+        let accepted_by_queue = PendingInserts::read_accepted_counts(database, calls)?;
+        let without_queue = calls.iter().filter(|call| !accepted_by_queue.contains_key(&call.own_queue));
+        let queues_left_by_family =
+            PendingInserts::read_queues_left(database, without_queue.map(|call| call.family).collect())?;
         let keys = CallsByKey::read(database, calls.iter().map(|call| call.identity))?;
 
         let chains: BTreeSet<_> =
@@ -243,11 +243,11 @@ impl PendingInserts {
             keys,
             replaced: BTreeMap::new(),
             taken_keys: Vec::new(),
-            lines_left_by_family,
-            accepted_by_line,
-            first_line_by_chain: chain_heads
+            queues_left_by_family,
+            accepted_by_queue,
+            first_queue_by_chain: chain_heads
                 .iter()
-                .filter_map(|first| Some((first.chain?, first.line)))
+                .filter_map(|first| Some((first.chain?, first.queue)))
                 .collect(),
             last_seq: database.query_one("SELECT last_seq FROM tollgate_store", values![])?.integer(),
             usage: Usage::read(database)?,
@@ -256,28 +256,28 @@ impl PendingInserts {
         })
     }
 
-    /// Reads both lines that each call may join: its own line, and the overflow line of its family.
+    /// Reads both queues that each call may join: its own queue, and the overflow queue of its family.
     fn read_accepted_counts(
         database: &mut dyn Database,
         calls: &[SealedCall],
-    ) -> Result<BTreeMap<LineId, i64>> {
-        let lines: BTreeSet<_> = calls.iter().flat_map(|call| [call.own_line, call.family]).collect();
-        let parameters = lines.into_iter().map(|id| values![id]).collect();
+    ) -> Result<BTreeMap<QueueId, i64>> {
+        let queues: BTreeSet<_> = calls.iter().flat_map(|call| [call.own_queue, call.family]).collect();
+        let parameters = queues.into_iter().map(|id| values![id]).collect();
         let rows = database.look_up("SELECT id, accepted FROM tollgate_lines WHERE id = $1", parameters)?;
         Ok(rows.into_iter().flatten().map(|mut row| (row.integer(), row.integer())).collect())
     }
 
-    fn read_lines_left(database: &mut dyn Database, families: BTreeSet<i64>) -> Result<BTreeMap<i64, i64>> {
+    fn read_queues_left(database: &mut dyn Database, families: BTreeSet<i64>) -> Result<BTreeMap<i64, i64>> {
         let select = "SELECT $1, COUNT(*), COUNT(*) FILTER (WHERE waiting + sending + blocked > 0) FROM tollgate_lines WHERE family = $1";
         let parameters = families.into_iter().map(|family| values![family]).collect();
-        let mut lines_left_by_family = BTreeMap::new();
+        let mut queues_left_by_family = BTreeMap::new();
         for mut row in database.look_up(select, parameters)?.into_iter().flatten() {
             let family = row.integer();
-            let lines = row.integer();
-            let busy_lines = row.integer();
-            lines_left_by_family.insert(family, (LINES_MAX - lines).min(BUSY_LINES_MAX - busy_lines));
+            let queues = row.integer();
+            let busy_queues = row.integer();
+            queues_left_by_family.insert(family, (QUEUES_MAX - queues).min(BUSY_QUEUES_MAX - busy_queues));
         }
-        Ok(lines_left_by_family)
+        Ok(queues_left_by_family)
     }
 
     /// Reserves room for the call and returns `None`, or returns why the call is not stored. Also notes any earlier call that it
@@ -305,21 +305,21 @@ impl PendingInserts {
     }
 
     fn add(&mut self, mut call: SealedCall, change: &mut Change<'_>) -> Result<Placement> {
-        let is_open = |chain: &i64| self.first_line_by_chain.contains_key(chain);
+        let is_open = |chain: &i64| self.first_queue_by_chain.contains_key(chain);
         if !call.chain.as_ref().is_some_and(is_open) {
             call.chain = call.inherited_chain.filter(is_open).or(call.chain);
         }
         self.last_seq += 1;
         let id = CallId { seq: self.last_seq, nonce: call.nonce };
         let bytes = call.bytes();
-        let (line, place) = self.assign_line(&call, change)?;
+        let (queue, place) = self.assign_queue(&call, change)?;
 
         // Remember the idempotency key, because a later call of the same transaction may repeat it.
         let stored = ExistingCall {
             id,
             state: State::Waiting,
             consumer: call.labels.consumer.clone(),
-            line,
+            queue,
             chain: call.chain,
             is_superseded: false,
             is_erased: false,
@@ -328,9 +328,9 @@ impl PendingInserts {
         self.keys.add(call.identity, stored);
 
         // The call is blocked unless it is the first of its chain.
-        let blocker = call.chain.and_then(|chain| self.first_line_by_chain.get(&chain).copied());
+        let blocker = call.chain.and_then(|chain| self.first_queue_by_chain.get(&chain).copied());
         if let Some(chain) = call.chain {
-            self.first_line_by_chain.entry(chain).or_insert(line);
+            self.first_queue_by_chain.entry(chain).or_insert(queue);
         }
         let state = if blocker.is_some() { State::Blocked } else { State::Waiting };
         let callback = if call.receiver == 0 { CallbackState::None } else { CallbackState::Pending };
@@ -338,7 +338,7 @@ impl PendingInserts {
         self.calls.push(values![
             id.seq,
             id.nonce,
-            line,
+            queue,
             place,
             call.chain,
             call.identity.key.or(placeholder_key(id, call.chain)),
@@ -355,8 +355,8 @@ impl PendingInserts {
             i64::from(call.overwrites),
         ]);
         self.requests.push(values![id.seq, call.head, call.token, call.body]);
-        change.count_new(line, state, bytes);
-        Ok(Placement { id, line, place, blocker })
+        change.count_new(queue, state, bytes);
+        Ok(Placement { id, queue, place, blocker })
     }
 
     fn write(self, database: &mut dyn Database) -> Result<()> {
@@ -373,33 +373,33 @@ impl PendingInserts {
         database.execute("UPDATE tollgate_store SET last_seq = $1", values![self.last_seq])
     }
 
-    /// Chooses the call's line, and creates it if necessary. Returns the line and the number of calls that it has accepted
+    /// Chooses the call's queue, and creates it if necessary. Returns the queue and the number of calls that it has accepted
     /// before.
-    fn assign_line(&mut self, call: &SealedCall, change: &mut Change<'_>) -> Result<(LineId, i64)> {
-        let lines_left = self.lines_left_by_family.entry(call.family).or_default();
-        let gets_own_line = self.accepted_by_line.contains_key(&call.own_line) || *lines_left > 0;
-        let overflow_line = call.family;
-        let line = if gets_own_line { call.own_line } else { overflow_line };
-        if !self.accepted_by_line.contains_key(&line) {
-            *lines_left -= 1;
-            create_line(change, line, call)?;
+    fn assign_queue(&mut self, call: &SealedCall, change: &mut Change<'_>) -> Result<(QueueId, i64)> {
+        let queues_left = self.queues_left_by_family.entry(call.family).or_default();
+        let gets_own_queue = self.accepted_by_queue.contains_key(&call.own_queue) || *queues_left > 0;
+        let overflow_queue = call.family;
+        let queue = if gets_own_queue { call.own_queue } else { overflow_queue };
+        if !self.accepted_by_queue.contains_key(&queue) {
+            *queues_left -= 1;
+            create_queue(change, queue, call)?;
         }
-        let accepted = self.accepted_by_line.entry(line).or_default();
+        let accepted = self.accepted_by_queue.entry(queue).or_default();
         let accepted_before = *accepted;
         *accepted += 1;
-        Ok((line, accepted_before))
+        Ok((queue, accepted_before))
     }
 }
 
-/// Inserts the line for which `call` is the first call.
-fn create_line(change: &mut Change<'_>, line: LineId, call: &SealedCall) -> Result<()> {
-    let LineLabels { team, upstream, resource, consumer, priority } = &call.labels;
-    // A pause that an operator has ordered also applies to new lines. An empty `hold` lets the line run.
+/// Inserts the queue for which `call` is the first call.
+fn create_queue(change: &mut Change<'_>, queue: QueueId, call: &SealedCall) -> Result<()> {
+    let QueueLabels { team, upstream, resource, consumer, priority } = &call.labels;
+    // A pause that an operator has ordered also applies to new queues. An empty `hold` lets the queue run.
     let hold = if pauses::is_paused(change, &call.labels, call.family)? { "PAUSED" } else { "" };
     imports::reset_expired_key_count(change, &call.labels)?;
     change.database.execute(
         "INSERT INTO tollgate_lines (id, family, team, upstream, resource, consumer, priority, demand, due_at, hold)
                     VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)",
-        values![line, call.family, team, upstream, resource, consumer, priority, &call.demand, change.now, hold],
+        values![queue, call.family, team, upstream, resource, consumer, priority, &call.demand, change.now, hold],
     )
 }

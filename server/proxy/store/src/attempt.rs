@@ -4,14 +4,14 @@
 //! loaded. It stores the task's random id, and only that task can end the attempt. So a task whose commit has failed, or whose
 //! proxy was wrongly declared dead, cannot undo another task's work. Every step may be repeated after an error.
 //!
-//! A task loads a call, begins the [`Attempt`], sends the request, and then finishes the call or puts it back into its line. Each of these changes is a [`Step`], which the writer checks and commits.
+//! A task loads a call, begins the [`Attempt`], sends the request, and then finishes the call or puts it back into its queue. Each of these changes is a [`Step`], which the writer checks and commits.
 
 use std::{iter, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
-    CallId, Error, Head, LineId, Outcome, Result, State, Store,
+    CallId, Error, Head, Outcome, QueueId, Result, State, Store,
     call_row::{CallRow, select_calls},
     change::FinalState,
     cipher::Part,
@@ -54,7 +54,7 @@ pub struct Attempt {
     last_ended: i64,
     /// Whether the store may have the call as `sending`.
     is_begun: bool,
-    /// Whether ending the attempt adds to the line's count of requests. In a batch, this is set for only one call.
+    /// Whether ending the attempt adds to the queue's count of requests. In a batch, this is set for only one call.
     pub counts_request: bool,
     /// A hash that is equal for calls that may be merged into one batch. It is stored when the attempt ends.
     pub batch: Option<i64>,
@@ -92,7 +92,7 @@ impl Store {
         let call = CallRow::read(&mut row);
         let blocked_call_seq = row.integer();
         let has_successor = blocked_call_seq != 0;
-        let line = call.line;
+        let queue = call.queue;
         let attempt = Attempt {
             store: self.clone(),
             id,
@@ -107,7 +107,7 @@ impl Store {
             is_begun: false,
             counts_request: false,
         };
-        let request = self.open_request(id, line, row);
+        let request = self.open_request(id, queue, row);
         if request.is_err() {
             damage::report("request", id);
         }
@@ -115,19 +115,19 @@ impl Store {
     }
 
     /// Decrypts the remaining columns of a row from [`load_all`](Store::load_all).
-    fn open_request(&self, id: CallId, line: LineId, mut row: Row) -> Result<LoadedRequest> {
+    fn open_request(&self, id: CallId, queue: QueueId, mut row: Row) -> Result<LoadedRequest> {
         let key = self.key();
         let head = key.open_value(id.nonce, Part::Head, &row.bytes())?;
         let own_token = row.bytes();
         let body = key.open(id.nonce, Part::RequestBody, &row.bytes())?;
 
-        // Prefer the line's Tollgate token, with which an operator has replaced the tokens of its calls when resuming the line.
-        let line_token = row.bytes();
-        if !line_token.is_empty() {
-            match key.open_value(line, Part::LineToken, &line_token) {
+        // Prefer the queue's Tollgate token, with which an operator has replaced the tokens of its calls when resuming the queue.
+        let queue_token = row.bytes();
+        if !queue_token.is_empty() {
+            match key.open_value(queue, Part::QueueToken, &queue_token) {
                 Ok(token) => return Ok(LoadedRequest { head, body, token: Some(token) }),
-                // The calls themselves are intact. If their own token is rejected, the line pauses and asks for a new token.
-                Err(_) => damage::report("token of a line", line),
+                // The calls themselves are intact. If their own token is rejected, the queue pauses and asks for a new token.
+                Err(_) => damage::report("token of a line", queue),
             }
         }
         let token = key.open_value(id.nonce, Part::Token, &own_token)?;

@@ -1,7 +1,7 @@
 //! The row that tracks one deferred call, without its request and its result.
 
 use crate::{
-    CallId, CallbackState, LineId, Millis, Result, State,
+    CallId, CallbackState, Millis, QueueId, Result, State,
     sql::{Database, Row, non_zero, values},
 };
 
@@ -21,8 +21,8 @@ pub(crate) use select_calls;
 #[derive(Clone)]
 pub struct CallRow {
     pub id: CallId,
-    pub line: LineId,
-    /// How many calls the line had accepted before this call.
+    pub queue: QueueId,
+    /// How many calls the queue had accepted before this call.
     pub place: i64,
     /// The hash that identifies the call's chain. `None` if the call is unordered.
     pub chain: Option<i64>,
@@ -109,7 +109,7 @@ impl CallRow {
                 }
             },
             has_uncertain_attempt: sender != 0,
-            line: row.integer(),
+            queue: row.integer(),
             place: row.integer(),
             chain: non_zero(row.integer()),
             is_repeatable: row.integer() != 0,

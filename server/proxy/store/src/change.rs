@@ -1,11 +1,11 @@
 //! A write transaction. Every change to a stored call goes through it, because such a change affects other rows too:
 //!
-//! * The call's line and its team keep counts of their calls.
+//! * The call's queue and its team keep counts of their calls.
 //! * If the call is part of a chain, the next write is `blocked` until this call has finished.
 //!   As an exception, a later write may *overtake* a failing write: it is tried ahead of its turn.
 //!
 //! [`Change::save`] writes the call's row at once, and only notes these effects. [`Change::apply_side_effects`] applies them
-//! before the commit, once for each line and chain.
+//! before the commit, once for each queue and chain.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,11 +15,11 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    CallId, CallbackState, LineId, Millis, Outcome, Result, Shared, State,
+    CallId, CallbackState, Millis, Outcome, QueueId, Result, Shared, State,
     call_row::{CallRow, Due, Phase, first_calls, select_calls},
     cipher::Part,
-    line_delta::LineDelta,
     millis,
+    queue_delta::QueueDelta,
     sql::{Database, Value, values},
 };
 
@@ -49,8 +49,8 @@ pub struct Change<'a> {
     /// The id of the last tenant that was checked for an old key. The writer keeps it only if this transaction commits.
     pub last_resealed_tenant: Option<i64>,
 
-    /// The changes to each line's counts that are not written yet.
-    deltas: BTreeMap<LineId, LineDelta>,
+    /// The changes to each queue's counts that are not written yet.
+    deltas: BTreeMap<QueueId, QueueDelta>,
     /// The chains that may have lost their first call.
     chains_to_unblock: BTreeSet<i64>,
 }
@@ -84,8 +84,8 @@ impl<'a> Change<'a> {
     }
 
     /// Counts a call that was just inserted.
-    pub fn count_new(&mut self, line: LineId, state: State, bytes: i64) {
-        let delta = self.deltas.entry(line).or_default();
+    pub fn count_new(&mut self, queue: QueueId, state: State, bytes: i64) {
+        let delta = self.deltas.entry(queue).or_default();
         delta.counts[state] += 1;
         delta.bytes += bytes;
         delta.accepted += 1;
@@ -100,8 +100,8 @@ impl<'a> Change<'a> {
     }
 
     /// Counts a request to the vendor.
-    pub fn count_request(&mut self, line: LineId) {
-        self.deltas.entry(line).or_default().requests += 1;
+    pub fn count_request(&mut self, queue: QueueId) {
+        self.deltas.entry(queue).or_default().requests += 1;
     }
 
     /// Replaces the row `before` with `after`.
@@ -112,8 +112,8 @@ impl<'a> Change<'a> {
             self.chains_to_unblock.extend(after.chain);
         }
 
-        // `apply_side_effects` later writes the line's counts and unblocks the chain.
-        let delta = self.deltas.entry(after.line).or_default();
+        // `apply_side_effects` later writes the queue's counts and unblocks the chain.
+        let delta = self.deltas.entry(after.queue).or_default();
         delta.count_update(before, &after, self.now);
         let is_finished_or_reopened = before.state().is_open() != after.state().is_open();
         if is_finished_or_reopened {
@@ -173,7 +173,7 @@ impl<'a> Change<'a> {
 
     /// Erases a call that has finished.
     pub fn erase(&mut self, call: &CallRow) -> Result<()> {
-        let delta = self.deltas.entry(call.line).or_default();
+        let delta = self.deltas.entry(call.queue).or_default();
         delta.counts[call.state()] -= 1;
         delta.bytes -= call.request_bytes + call.result_bytes;
         self.database.execute("DELETE FROM tollgate_calls WHERE seq = $1", values![call.id.seq])?;
@@ -189,8 +189,8 @@ impl<'a> Change<'a> {
                 self.save(&first, first.with(Phase::Waiting(Due::NOW)))?;
             }
         }
-        for (line, delta) in mem::take(&mut self.deltas) {
-            delta.write(self.database, line, self.now)?;
+        for (queue, delta) in mem::take(&mut self.deltas) {
+            delta.write(self.database, queue, self.now)?;
         }
         Ok(())
     }

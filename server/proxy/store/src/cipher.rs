@@ -44,8 +44,8 @@ pub(crate) enum Part {
     Token = 2,
     Outcome = 3,
     ResponseBody = 4,
-    LineDetail = 5,
-    LineToken = 6,
+    QueueDetail = 5,
+    QueueToken = 6,
     Selector = 7,
     Keyring = 8,
     Grant = 9,
@@ -96,7 +96,7 @@ impl Key {
     }
 
     /// Encrypts `data`, and returns the salt, the ciphertext and the tag. `owner` identifies the row that the data belongs to,
-    /// such as a call's random number or a line's id. Decryption needs the same `owner` and `part`.
+    /// such as a call's random number or a queue's id. Decryption needs the same `owner` and `part`.
     pub(crate) fn seal(&self, owner: i64, part: Part, data: &[u8]) -> Bytes {
         let salt: [u8; SALT_BYTES] = rand::random();
         let mut sealed = Vec::with_capacity(SALT_BYTES + data.len() + CHACHA20_POLY1305.tag_len());

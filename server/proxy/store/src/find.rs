@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    CallId, Error, Head, Key, LineId, LineLabels, Millis, Outcome, Position, Record, Result, Shared, State,
+    CallId, Error, Head, Key, Millis, Outcome, Position, QueueId, QueueLabels, Record, Result, Shared, State,
     Store,
     call_row::{CallRow, first_calls, select_calls},
     cipher::Part,
-    damage, lines,
+    damage, queues,
     sql::{Database, Row, non_zero, values},
 };
 
@@ -28,8 +28,8 @@ pub struct StoredResult {
     pub is_superseded: bool,
     /// When the call finished.
     pub finished_at: Option<Millis>,
-    /// The team, resource and consumer of its line. The other labels are empty.
-    pub labels: LineLabels,
+    /// The team, resource and consumer of its queue. The other labels are empty.
+    pub labels: QueueLabels,
     /// Its result. Empty if the call has not finished.
     pub outcome: Outcome,
     /// The body of the vendor's response.
@@ -70,11 +70,11 @@ impl StoredResult {
         let state = State::read(&mut row, id);
         let is_superseded = row.integer() != 0;
         let finished_at = non_zero(row.integer());
-        let labels = LineLabels {
+        let labels = QueueLabels {
             team: row.text(),
             resource: row.text(),
             consumer: row.text(),
-            ..LineLabels::default()
+            ..QueueLabels::default()
         };
         let mut call = StoredResult {
             state,
@@ -175,14 +175,14 @@ impl Store {
         body.map(Some)
     }
 
-    /// The newest dead letters of each line: up to `max` calls that are `failed`, and up to `max` that are `unknown`.
-    pub async fn dead_letters(&self, lines: Vec<LineId>, max: usize) -> Result<Vec<Record>> {
+    /// The newest dead letters of each queue: up to `max` calls that are `failed`, and up to `max` that are `unknown`.
+    pub async fn dead_letters(&self, queues: Vec<QueueId>, max: usize) -> Result<Vec<Record>> {
         // `BETWEEN` instead of `=` makes PostgreSQL use the index on `(line, state, seq)`.
         let select = "SELECT seq, nonce FROM tollgate_calls WHERE line = $1 AND state BETWEEN $2 AND $2 ORDER BY state DESC, seq DESC LIMIT $3";
         let mut runs = Vec::new();
-        for line in lines {
+        for queue in queues {
             for state in [State::Failed, State::Unknown] {
-                runs.push(values![line, state as i64, max as i64]);
+                runs.push(values![queue, state as i64, max as i64]);
             }
         }
         let read = move |database: &mut dyn Database, shared: &Shared| {
@@ -250,36 +250,36 @@ fn records(database: &mut dyn Database, shared: &Shared, ids: &[CallId]) -> Resu
     );
     let found = database.look_up(select, ids.iter().map(CallId::as_values).collect())?;
     let mut sealed_records = Vec::new();
-    let mut line_ids = Vec::new();
+    let mut queue_ids = Vec::new();
     let mut blocked_chains = BTreeSet::new();
     for mut row in found.into_iter().flatten() {
         let call = CallRow::read(&mut row);
-        line_ids.push(call.line);
+        queue_ids.push(call.queue);
         if call.state() == State::Blocked {
             blocked_chains.extend(call.chain);
         }
         sealed_records.push(SealedRecord { call, head: row.bytes(), outcome: row.bytes() });
     }
 
-    // A blocked call waits for the first call of its chain, which may be in another line.
+    // A blocked call waits for the first call of its chain, which may be in another queue.
     let mut blocker_by_chain = BTreeMap::new();
     for first in first_calls(database, blocked_chains.into_iter())? {
-        blocker_by_chain.insert(first.chain, first.line);
-        line_ids.push(first.line);
+        blocker_by_chain.insert(first.chain, first.queue);
+        queue_ids.push(first.queue);
     }
-    let lines = lines::by_id(database, shared, line_ids.into_iter())?;
+    let queues = queues::by_id(database, shared, queue_ids.into_iter())?;
 
     let key = shared.key();
     let mut records = Vec::new();
     for sealed in sealed_records {
         let call = &sealed.call;
-        // The call and its line can expire between the reads.
-        let Some(line) = lines.get(&call.line) else { continue };
+        // The call and its queue can expire between the reads.
+        let Some(queue) = queues.get(&call.queue) else { continue };
         let blocker = match call.state() {
-            State::Blocked => blocker_by_chain.get(&call.chain).and_then(|id| lines.get(id)),
+            State::Blocked => blocker_by_chain.get(&call.chain).and_then(|id| queues.get(id)),
             _ => None,
         };
-        let position = Position::new(line, call.place, blocker);
+        let position = Position::new(queue, call.place, blocker);
         records.push(sealed.decrypt(position, &key));
     }
     Ok(records)

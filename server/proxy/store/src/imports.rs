@@ -1,16 +1,16 @@
 //! Keeps an import's results and idempotency keys past their normal expiry, so that a second run can skip the input that was
 //! already sent.
 //!
-//! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may span several lines, and ends when all its calls have finished. When one of its calls is finally erased, the idempotency key
+//! An *import* consists of one team's calls with the same consumer, whose name begins with `import/`. It may span several queues, and ends when all its calls have finished. When one of its calls is finally erased, the idempotency key
 //! moves to `tollgate_keys`.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    LineLabels, Millis, Result, Shared, State, Store,
+    Millis, QueueLabels, Result, Shared, State, Store,
     call_row::{CallRow, placeholder_key},
     change::Change,
-    lines, millis,
+    millis, queues,
     sql::{Database, values},
 };
 
@@ -31,7 +31,7 @@ pub(crate) const REMEMBERED: Millis = 400 * DAY;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Import {
     /// Its team, resource and consumer.
-    pub labels: LineLabels,
+    pub labels: QueueLabels,
     /// The calls that the vendor may have performed, and whose keys are kept.
     pub kept: u64,
     /// The calls whose keys have expired too. The count returns to 0 when the import runs again.
@@ -54,11 +54,11 @@ impl Store {
                 values![],
             )?;
             let imports = rows.into_iter().map(|mut row| Import {
-                labels: LineLabels {
+                labels: QueueLabels {
                     team: row.text(),
                     resource: row.text(),
                     consumer: row.text(),
-                    ..LineLabels::default()
+                    ..QueueLabels::default()
                 },
                 kept: row.integer() as u64,
                 forgotten: row.integer() as u64,
@@ -70,9 +70,9 @@ impl Store {
     }
 }
 
-/// Called when a line is created. If the line belongs to an import, that import is running again, so this resets its count of
+/// Called when a queue is created. If the queue belongs to an import, that import is running again, so this resets its count of
 /// expired keys.
-pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &LineLabels) -> Result<()> {
+pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &QueueLabels) -> Result<()> {
     if !labels.is_import() {
         return Ok(());
     }
@@ -81,7 +81,7 @@ pub(crate) fn reset_expired_key_count(change: &mut Change<'_>, labels: &LineLabe
 }
 
 /// Erases an import's idempotency keys and its row in `tollgate_imports`.
-pub(crate) fn erase(change: &mut Change<'_>, labels: &LineLabels) -> Result<()> {
+pub(crate) fn erase(change: &mut Change<'_>, labels: &QueueLabels) -> Result<()> {
     let id = id(change.shared, labels);
     change.database.execute("DELETE FROM tollgate_keys WHERE import_id = $1", values![id])?;
     change.database.execute("DELETE FROM tollgate_imports WHERE id = $1", values![id])
@@ -89,17 +89,17 @@ pub(crate) fn erase(change: &mut Change<'_>, labels: &LineLabels) -> Result<()> 
 
 /// Erases calls that have expired, except those that their import still needs. Returns the erased calls.
 pub(crate) fn expire(change: &mut Change<'_>, calls: &[CallRow]) -> Result<Vec<CallRow>> {
-    let mut import_by_line = BTreeMap::new();
-    for (id, line) in lines::by_id(change.database, change.shared, calls.iter().map(|call| call.line))? {
-        if line.labels.is_import() {
-            let active_at = last_active_at(change, &line.labels)?;
-            import_by_line.insert(id, (active_at, line.labels));
+    let mut import_by_queue = BTreeMap::new();
+    for (id, queue) in queues::by_id(change.database, change.shared, calls.iter().map(|call| call.queue))? {
+        if queue.labels.is_import() {
+            let active_at = last_active_at(change, &queue.labels)?;
+            import_by_queue.insert(id, (active_at, queue.labels));
         }
     }
 
     let mut erased = Vec::new();
     for call in calls {
-        let Some((active_at, labels)) = import_by_line.get(&call.line) else {
+        let Some((active_at, labels)) = import_by_queue.get(&call.queue) else {
             erased.push(call.clone());
             continue;
         };
@@ -157,7 +157,7 @@ pub(crate) fn forget_keys(change: &mut Change<'_>, max: i64) -> Result<bool> {
     let due = "SELECT id, team, consumer FROM tollgate_imports WHERE kept > 0 AND active_at < $1 LIMIT 1";
     let Some(mut row) = change.database.query(due, values![now - KEYS_KEPT])?.pop() else { return Ok(false) };
     let id = row.integer();
-    let labels = LineLabels { team: row.text(), consumer: row.text(), ..LineLabels::default() };
+    let labels = QueueLabels { team: row.text(), consumer: row.text(), ..QueueLabels::default() };
 
     // The import may have run again since its row was written.
     let active_at = last_active_at(change, &labels)?;
@@ -185,7 +185,7 @@ fn delete_keys(change: &mut Change<'_>, id: i64, max: i64) -> Result<()> {
 }
 
 /// When an import last had an unfinished call. Returns `change.now` if it still has one.
-fn last_active_at(change: &mut Change<'_>, labels: &LineLabels) -> Result<Millis> {
+fn last_active_at(change: &mut Change<'_>, labels: &QueueLabels) -> Result<Millis> {
     let select =
         "SELECT MAX(CASE WHEN waiting + sending + blocked > 0 THEN $3 ELSE active_at END) FROM tollgate_lines
         WHERE consumer = $1 AND team = $2";
@@ -194,7 +194,7 @@ fn last_active_at(change: &mut Change<'_>, labels: &LineLabels) -> Result<Millis
 
 /// Copies the idempotency key of a call that is about to be erased to `tollgate_keys`, and counts it in the import's row.
 /// Does nothing for a call without a key, whose `idempotency_key` is 0.
-fn keep_key(change: &mut Change<'_>, call: &CallRow, labels: &LineLabels, active_at: Millis) -> Result<()> {
+fn keep_key(change: &mut Change<'_>, call: &CallRow, labels: &QueueLabels, active_at: Millis) -> Result<()> {
     let id = id(change.shared, labels);
     change.database.execute(
         "INSERT INTO tollgate_imports (id, team, resource, consumer, active_at, kept)
@@ -210,6 +210,6 @@ fn keep_key(change: &mut Change<'_>, call: &CallRow, labels: &LineLabels, active
 }
 
 /// The id of the import's row in `tollgate_imports`.
-pub(crate) fn id(shared: &Shared, LineLabels { team, resource, consumer, .. }: &LineLabels) -> i64 {
+pub(crate) fn id(shared: &Shared, QueueLabels { team, resource, consumer, .. }: &QueueLabels) -> i64 {
     shared.key().hash(&[team, resource, consumer].map(String::as_bytes))
 }

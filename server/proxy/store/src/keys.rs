@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    CallId, Key, LineId, NewCall, Result, Shared, State, Store,
+    CallId, Key, NewCall, QueueId, Result, Shared, State, Store,
     sql::{Database, non_zero, values},
 };
 
@@ -19,8 +19,8 @@ pub struct ExistingCall {
     pub state: State,
     /// The call's consumer.
     pub consumer: String,
-    /// The call's line, or 0 if the call is erased.
-    pub line: LineId,
+    /// The call's queue, or 0 if the call is erased.
+    pub queue: QueueId,
     /// The chain that the call is known to belong to.
     pub chain: Option<i64>,
     /// Whether the call must not be retried, because its import has run again and may have newer data.
@@ -93,7 +93,7 @@ impl CallsByKey {
         identities: impl Iterator<Item = Identity>,
     ) -> Result<CallsByKey> {
         // One statement reads both tables, so it cannot miss a key that is just moving from one to the other.
-        // The constant after `state` is `is_erased`. An erased call has 0 for its line and for `is_superseded`.
+        // The constant after `state` is `is_erased`. An erased call has 0 for its queue and for `is_superseded`.
         let select = "SELECT idempotency_key, request_hash, credential, seq, nonce, state, CAST(0 AS BIGINT), line, chain, is_superseded,
                 (SELECT consumer FROM tollgate_lines WHERE id = line) FROM tollgate_calls WHERE idempotency_key = $1 AND idempotency_key <> 0
             UNION ALL SELECT idempotency_key, request_hash, credential, seq, nonce, state, CAST(1 AS BIGINT), 0, chain, 0,
@@ -117,7 +117,7 @@ impl CallsByKey {
                 id,
                 state: State::read(&mut row, id),
                 is_erased: row.integer() != 0,
-                line: row.integer(),
+                queue: row.integer(),
                 chain: non_zero(row.integer()),
                 is_superseded: row.integer() != 0,
                 consumer: row.text(),

@@ -18,7 +18,7 @@
 //! # Modules
 //!
 //! * [`accept`] stores calls.
-//! * [`lines`] lets one proxy at a time claim a line, and [`attempt`] records each attempt to send a call.
+//! * [`queues`] lets one proxy at a time claim a queue, and [`attempt`] records each attempt to send a call.
 //! * [`overtake`] tries the next call of a chain if the first call keeps failing, to tell a faulty call from a failing vendor.
 //! * [`callbacks`] keeps the results that are still to be delivered.
 //! * [`keys`] finds the earlier call with an idempotency key, and [`imports`] keeps results and keys for as long as an import needs them.
@@ -33,7 +33,7 @@
 //! transaction, so that they share a disk sync.
 //!
 //! **Invariant:** a call is committed as `sending` before it is sent, and that commit succeeds only once for each attempt. Claims on
-//! lines only avoid wasted permits. Safety does not depend on them, or on any clock.
+//! queues only avoid wasted permits. Safety does not depend on them, or on any clock.
 //!
 //! **Invariant:** paths, headers, bodies, tokens and error messages reach the database only encrypted ([`cipher`]).
 
@@ -51,13 +51,13 @@ mod grants;
 mod imports;
 mod keyring;
 mod keys;
-mod line_delta;
-mod lines;
 mod model;
 mod new_call;
 mod operate;
 mod overtake;
 mod pauses;
+mod queue_delta;
+mod queues;
 mod reader;
 mod refresh_hold;
 mod relocate;
@@ -93,14 +93,14 @@ pub use self::{
     grants::GrantLock,
     imports::Import,
     keys::{Difference, ExistingCall},
-    lines::{Pause, ReadyCall},
     model::{
-        CallId, CallbackState, Counts, Head, Line, LineId, LineLabels, Outcome, Position, Record,
+        CallId, CallQueue, CallbackState, Counts, Head, Outcome, Position, QueueId, QueueLabels, Record,
         RecordCounts, State,
     },
     new_call::NewCall,
     operate::CancelCounts,
     pauses::{Selector, has_resource},
+    queues::{Pause, ReadyCall},
     refresh_hold::RefreshHold,
     relocate::{Relocation, relocate},
     reruns::{ChainedCall, LaterWrites},
@@ -149,7 +149,7 @@ pub struct Settings {
     pub keep_results: Duration,
     /// How long a call is kept after it has failed, or has ended with an unknown outcome.
     pub keep_dead_letters: Duration,
-    /// Whether to pause all lines and hold all OAuth refreshes at startup, as for a store that was restored from a copy.
+    /// Whether to pause all queues and hold all OAuth refreshes at startup, as for a store that was restored from a copy.
     pub starts_paused: bool,
 }
 

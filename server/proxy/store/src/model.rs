@@ -1,4 +1,4 @@
-//! The calls and lines that the store keeps.
+//! The calls and queues that the store keeps.
 
 use std::{
     fmt,
@@ -13,8 +13,8 @@ use crate::{
     sql::{Row, Value, values},
 };
 
-/// A keyed hash of the labels of a line.
-pub type LineId = i64;
+/// A keyed hash of the labels of a queue.
+pub type QueueId = i64;
 
 /// Identifies a call. Ids sort in the order in which the calls were accepted, and cannot be guessed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -130,7 +130,7 @@ pub struct Record {
     pub id: CallId,
     /// The call's state.
     pub state: State,
-    /// The call's line, and its place in the line.
+    /// The call's queue, and its place in the queue.
     pub position: Position,
     /// The attempts that have failed for a reason other than a limit.
     pub tries: u32,
@@ -153,30 +153,34 @@ pub struct Record {
 /// Where a call waits.
 #[derive(Clone, Debug)]
 pub struct Position {
-    /// The call's line.
-    pub line: Line,
-    /// About how many calls of the line come before this call.
+    /// The call's queue.
+    pub queue: CallQueue,
+    /// About how many calls of the queue come before this call.
     pub ahead: u64,
-    /// The line of the earlier write that the call waits for, if that is another line.
-    pub blocker: Option<Line>,
+    /// The queue of the earlier write that the call waits for, if that is another queue.
+    pub blocker: Option<CallQueue>,
 }
 
 impl Position {
-    /// `place` is the number of calls that the line had accepted before the call.
-    pub(crate) fn new(line: &Line, place: i64, blocker: Option<&Line>) -> Position {
-        let unfinished = line.counts.open() as i64;
-        let finished = line.accepted - unfinished;
+    /// `place` is the number of calls that the queue had accepted before the call.
+    pub(crate) fn new(queue: &CallQueue, place: i64, blocker: Option<&CallQueue>) -> Position {
+        let unfinished = queue.counts.open() as i64;
+        let finished = queue.accepted - unfinished;
         // Assume that the oldest calls have finished: if 10 calls came before this one, and 7 have finished, 3 are ahead. Calls
         // can finish out of order, so keep the estimate within what is possible.
         let other_unfinished = unfinished - 1;
         let ahead = (place - finished).min(other_unfinished).max(0) as u64;
-        Position { line: line.clone(), ahead, blocker: blocker.filter(|other| other.id != line.id).cloned() }
+        Position {
+            queue: queue.clone(),
+            ahead,
+            blocker: blocker.filter(|other| other.id != queue.id).cloned(),
+        }
     }
 }
 
-/// The labels that all calls of a line share.
+/// The labels that all calls of a queue share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LineLabels {
+pub struct QueueLabels {
     /// The team of the caller's token. Empty for callers without a token.
     pub team: String,
     /// The path at which the proxy serves the upstream.
@@ -189,7 +193,7 @@ pub struct LineLabels {
     pub priority: String,
 }
 
-impl LineLabels {
+impl QueueLabels {
     /// Whether the calls belong to an import.
     pub fn is_import(&self) -> bool {
         self.consumer.starts_with("import/")
@@ -198,42 +202,42 @@ impl LineLabels {
 
 /// Deferred calls that wait for the same limits. The schema calls this a `line`, and the manual a send queue.
 #[derive(Clone, Debug)]
-pub struct Line {
-    /// The line's id.
-    pub id: LineId,
-    /// The line's labels.
-    pub labels: LineLabels,
-    /// Whether this is the overflow line for its labels. Calls with equal labels normally get a line for each operation, subject
-    /// or credential. Once there are too many such lines, further calls share this line.
-    pub is_overflow_line: bool,
+pub struct CallQueue {
+    /// The queue's id.
+    pub id: QueueId,
+    /// The queue's labels.
+    pub labels: QueueLabels,
+    /// Whether this is the overflow queue for its labels. Calls with equal labels normally get a queue for each operation, subject
+    /// or credential. Once there are too many such queues, further calls share this queue.
+    pub is_overflow_queue: bool,
     /// The cost of a typical call. The proxy encodes it, and the store does not interpret it.
     pub demand: String,
     /// The stored calls by state.
     pub counts: Counts,
-    /// The calls that have finished since the line was last idle.
+    /// The calls that have finished since the queue was last idle.
     pub finished: u64,
-    /// The recent throughput in finished calls per second. `None` until the line has been busy for long enough to measure it.
+    /// The recent throughput in finished calls per second. `None` until the queue has been busy for long enough to measure it.
     pub pace: Option<f64>,
     /// For how long the pace has been measured.
     pub paced_for: Millis,
     /// The requests that were sent to the vendor. A batch counts once.
     pub requests: u64,
-    /// When the oldest unfinished call was accepted. It is set only by `Store::lines`.
+    /// When the oldest unfinished call was accepted. It is set only by `Store::queues`.
     pub oldest_accepted_at: Option<Millis>,
-    /// The line that this line waits for. It is set only by `Store::lines`, and only if all unfinished calls of this line are
+    /// The queue that this queue waits for. It is set only by `Store::queues`, and only if all unfinished calls of this queue are
     /// blocked by earlier writes.
-    pub blocker: Option<LineId>,
-    /// A code that says why a person must resume the line, such as `PAUSED` or `RESTORED`. Empty if the line runs.
+    pub blocker: Option<QueueId>,
+    /// A code that says why a person must resume the queue, such as `PAUSED` or `RESTORED`. Empty if the queue runs.
     pub hold: String,
-    /// A code that says why the line waits, such as `CREDENTIAL_REJECTED`. Empty if it does not.
+    /// A code that says why the queue waits, such as `CREDENTIAL_REJECTED`. Empty if it does not.
     pub problem: String,
     /// A description of `problem`.
     pub detail: String,
-    /// Since when the line has had `problem`.
+    /// Since when the queue has had `problem`.
     pub problem_since: Millis,
-    /// When the line expects its next permit. In the past if that is unknown.
+    /// When the queue expects its next permit. In the past if that is unknown.
     pub next_permit_at: Millis,
-    /// The number of calls that the line has ever accepted.
+    /// The number of calls that the queue has ever accepted.
     pub(crate) accepted: i64,
 }
 

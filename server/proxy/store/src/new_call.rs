@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::{CallId, Head, LineLabels};
+use crate::{CallId, Head, QueueLabels};
 
 /// A call to store.
 #[derive(Default)]
 pub struct NewCall {
-    /// The labels of the call's line.
-    pub labels: LineLabels,
-    /// Splits calls with equal labels into separate lines. It is a hash of properties such as the user for whom the call
+    /// The labels of the call's queue.
+    pub labels: QueueLabels,
+    /// Splits calls with equal labels into separate queues. It is a hash of properties such as the user for whom the call
     /// is made, so that a user who has reached a limit does not delay other users.
     pub partition: i64,
     /// The vendor's user or account, if the call names one. Each has its own idempotency keys.
@@ -32,7 +32,7 @@ pub struct NewCall {
     pub callback_path: String,
     /// A hash that is equal for calls that may be merged into one batch.
     pub batch: Option<i64>,
-    /// The cost of the call, in the proxy's own encoding. A new line keeps it as the cost of a typical call.
+    /// The cost of the call, in the proxy's own encoding. A new queue keeps it as the cost of a typical call.
     pub demand: String,
     /// A hash that is equal for calls that must be sent one after another.
     pub chain: Option<i64>,

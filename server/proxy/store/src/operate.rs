@@ -1,12 +1,12 @@
 //! Retries and cancels stored calls at an operator's request.
 
 use crate::{
-    CallId, CallbackState, LineLabels, Outcome, Result, State, Store,
+    CallId, CallbackState, Outcome, QueueLabels, Result, State, Store,
     call_row::{CallRow, Due, Phase, placeholder_key},
     change::{Change, FinalState},
     cipher::Part,
     find::open_outcome,
-    lines, reruns,
+    queues, reruns,
     sql::values,
 };
 
@@ -27,13 +27,13 @@ impl Store {
     pub async fn retry(
         &self,
         ids: Vec<CallId>,
-        new_token: impl Fn(&LineLabels) -> Option<String> + Send + 'static,
+        new_token: impl Fn(&QueueLabels) -> Option<String> + Send + 'static,
     ) -> Result<u64> {
         let retry = move |change: &mut Change<'_>| {
             let calls = retryable_calls(change, &ids)?;
-            let lines = lines::by_id(change.database, change.shared, calls.iter().map(|call| call.line))?;
+            let queues = queues::by_id(change.database, change.shared, calls.iter().map(|call| call.queue))?;
             for call in &calls {
-                if let Some(token) = lines.get(&call.line).and_then(|line| new_token(&line.labels)) {
+                if let Some(token) = queues.get(&call.queue).and_then(|queue| new_token(&queue.labels)) {
                     replace_token(change, call, token)?;
                 }
                 change
@@ -78,7 +78,7 @@ impl Change<'_> {
         let is_partial = call.state().is_dead() && was_partly_performed(self, call)?;
         // Free the idempotency key, so that the caller can submit the call again. Keep the key if a repeat could do
         // harm: if the outcome is unknown, or if the store was restored from a copy and may not know that it was sent.
-        // In the SQL, the key 0 means no key, and the hold `RESTORED` marks a line of such a restored store.
+        // In the SQL, the key 0 means no key, and the hold `RESTORED` marks a queue of such a restored store.
         if call.state() != State::Unknown {
             let key = if call.may_have_written() { placeholder_key(call.id, call.chain) } else { None };
             self.database.execute(

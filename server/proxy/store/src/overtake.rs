@@ -30,7 +30,7 @@ impl Change<'_> {
     /// Blocks the failing `call`, and lets the next call of its chain go first. `after` is the row to save for `call`, and
     /// `ending` is the result that it keeps if it ends as failed.
     ///
-    /// Returns false, and changes nothing, if there is no next call, if the next call is in another line, or if
+    /// Returns false, and changes nothing, if there is no next call, if the next call is in another queue, or if
     /// `needs_repeatable` is set and the next call is not safe to repeat.
     pub fn step_aside(
         &mut self,
@@ -45,7 +45,7 @@ impl Change<'_> {
         let Some(next) = self.select(select_next, values![call.chain, call.id.seq])?.pop() else {
             return Ok(false);
         };
-        if next.line != call.line || (needs_repeatable && !next.is_repeatable) {
+        if next.queue != call.queue || (needs_repeatable && !next.is_repeatable) {
             return Ok(false);
         }
 

@@ -1,24 +1,26 @@
-//! Pauses and resumes lines at an operator's request.
+//! Pauses and resumes queues at an operator's request.
 //!
 //! A pause sets the
-//! hold of the matching lines. It must also apply to lines that are created later, so each pause or resume command is stored as
-//! an *order*. The newest order that matches a new line decides whether it starts paused. Only an administrator's
+//! hold of the matching queues. It must also apply to queues that are created later, so each pause or resume command is stored as
+//! an *order*. The newest order that matches a new queue decides whether it starts paused. Only an administrator's
 //! order ends an administrator's pause.
 //!
-//! A proxy also pauses a line by itself, for a time, if the line has a problem such as an unreachable vendor.
+//! A proxy also pauses a queue by itself, for a time, if the queue has a problem such as an unreachable vendor.
 
 use minicbor::{Decode, Encode};
 use tollgate_model::{ResourceName, ResourcePattern, glob::matches};
 
-use crate::{Line, LineLabels, Result, Store, change::Change, cipher::Part, damage, lines, sql::values};
+use crate::{
+    CallQueue, QueueLabels, Result, Store, change::Change, cipher::Part, damage, queues, sql::values,
+};
 
-/// The most orders that are kept for one team. When an old pause is evicted, the lines that it has already paused stay paused.
+/// The most orders that are kept for one team. When an old pause is evicted, the queues that it has already paused stay paused.
 const ORDERS_MAX: usize = 1_000;
 
 /// A time after which no call is due.
 const END_OF_TIME: i64 = i64::MAX;
 
-/// Selects lines by their labels. `None` allows any value.
+/// Selects queues by their labels. `None` allows any value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Selector {
     /// A resource, or a template.
@@ -30,7 +32,7 @@ pub struct Selector {
     /// A team.
     #[n(2)]
     pub team: Option<String>,
-    /// The patterns of the resources that the operator's access token covers. Lines of other resources are never selected.
+    /// The patterns of the resources that the operator's access token covers. Queues of other resources are never selected.
     #[n(3)]
     pub covered: Option<Vec<String>>,
     /// Whether the operator is an administrator.
@@ -38,12 +40,12 @@ pub struct Selector {
     pub by_administrator: bool,
 }
 
-/// An operator's order to pause or resume lines: a row of `tollgate_pauses`.
+/// An operator's order to pause or resume queues: a row of `tollgate_pauses`.
 struct Order {
     seq: i64,
     selector: Selector,
     is_paused: bool,
-    /// The selector cannot be decrypted. The order applies to no new line, and the next order for all lines deletes it.
+    /// The selector cannot be decrypted. The order applies to no new queue, and the next order for all queues deletes it.
     is_damaged: bool,
 }
 
@@ -53,15 +55,15 @@ enum OrderKind {
 }
 
 impl Selector {
-    /// Whether it selects a line with these labels.
-    pub fn selects(&self, line: &LineLabels) -> bool {
-        let resource_matches = self.resource.as_ref().is_none_or(|name| has_resource(name, &line.resource));
+    /// Whether it selects a queue with these labels.
+    pub fn selects(&self, queue: &QueueLabels) -> bool {
+        let resource_matches = self.resource.as_ref().is_none_or(|name| has_resource(name, &queue.resource));
         let consumer_matches = self
             .consumer
             .as_ref()
-            .is_none_or(|pattern| *pattern == line.consumer || matches(pattern, &line.consumer));
-        let team_matches = self.team.as_ref().is_none_or(|team| *team == line.team);
-        resource_matches && consumer_matches && team_matches && self.token_covers(&line.resource)
+            .is_none_or(|pattern| *pattern == queue.consumer || matches(pattern, &queue.consumer));
+        let team_matches = self.team.as_ref().is_none_or(|team| *team == queue.team);
+        resource_matches && consumer_matches && team_matches && self.token_covers(&queue.resource)
     }
 
     /// Whether the operator's token covers the resource. An invalid name or pattern matches nothing.
@@ -71,7 +73,7 @@ impl Selector {
         patterns.iter().any(|text| ResourcePattern::new(text).is_ok_and(|pattern| pattern.matches(&name)))
     }
 
-    /// Whether this selector matches every line that `other` matches. Patterns are only compared as text, so the result may be a
+    /// Whether this selector matches every queue that `other` matches. Patterns are only compared as text, so the result may be a
     /// false negative.
     fn includes(&self, other: &Selector) -> bool {
         let covers_everything =
@@ -90,85 +92,85 @@ pub fn has_resource(name: &str, resource: &str) -> bool {
 }
 
 impl Store {
-    /// Pauses the selected lines until they are resumed. Returns how many unfinished calls it has stopped.
+    /// Pauses the selected queues until they are resumed. Returns how many unfinished calls it has stopped.
     pub async fn pause(&self, selector: Selector) -> Result<u64> {
         let pause = move |change: &mut Change<'_>| {
-            let mut lines = lines::all(change.database, change.shared)?;
-            lines.retain(|line| selector.selects(&line.labels));
-            // A store that looks like a restored backup holds all its lines. If that proves to be a false alarm, each line gets
-            // its `earlier_hold` back. Set that column too, so that the line then stays paused.
+            let mut queues = queues::all(change.database, change.shared)?;
+            queues.retain(|queue| selector.selects(&queue.labels));
+            // A store that looks like a restored backup holds all its queues. If that proves to be a false alarm, each queue gets
+            // its `earlier_hold` back. Set that column too, so that the queue then stays paused.
             let set_hold = "UPDATE tollgate_lines SET hold = CASE WHEN hold = '' THEN 'PAUSED' ELSE hold END, earlier_hold = 'PAUSED' WHERE id = $1";
-            for line in &lines {
-                change.database.execute(set_hold, values![line.id])?;
+            for queue in &queues {
+                change.database.execute(set_hold, values![queue.id])?;
             }
-            // Count only the lines that were running. `lines` still shows the holds from before the update.
-            lines.retain(|line| line.hold.is_empty());
+            // Count only the queues that were running. `queues` still shows the holds from before the update.
+            queues.retain(|queue| queue.hold.is_empty());
             store_order(change, &selector, OrderKind::Pause)?;
-            Ok(count_unfinished_calls(&lines))
+            Ok(count_unfinished_calls(&queues))
         };
         self.writer.write(pause).await
     }
 
-    /// Ends all pauses of the selected lines, including those that a proxy has begun. Returns how many unfinished calls they have.
+    /// Ends all pauses of the selected queues, including those that a proxy has begun. Returns how many unfinished calls they have.
     ///
-    /// `new_token` may return the secret of a token that replaces those of a line's calls.
+    /// `new_token` may return the secret of a token that replaces those of a queue's calls.
     pub async fn resume(
         &self,
         selector: Selector,
-        new_token: impl Fn(&Line) -> Option<String> + Send + 'static,
+        new_token: impl Fn(&CallQueue) -> Option<String> + Send + 'static,
     ) -> Result<u64> {
         let resume = move |change: &mut Change<'_>| {
-            let mut lines = lines::all(change.database, change.shared)?;
+            let mut queues = queues::all(change.database, change.shared)?;
             let orders = read_orders(change)?;
-            lines.retain(|line| {
-                let is_stopped = !line.hold.is_empty() || !line.problem.is_empty();
+            queues.retain(|queue| {
+                let is_stopped = !queue.hold.is_empty() || !queue.problem.is_empty();
                 is_stopped
-                    && selector.selects(&line.labels)
-                    && (selector.by_administrator || !is_paused_by_administrator(&orders, &line.labels))
+                    && selector.selects(&queue.labels)
+                    && (selector.by_administrator || !is_paused_by_administrator(&orders, &queue.labels))
             });
-            for line in &lines {
-                if let Some(token) = new_token(line) {
-                    replace_token(change, line, token)?;
+            for queue in &queues {
+                if let Some(token) = new_token(queue) {
+                    replace_token(change, queue, token)?;
                 }
-                restart_line(change, line)?;
+                restart_queue(change, queue)?;
             }
             store_order(change, &selector, OrderKind::Resume)?;
-            Ok(count_unfinished_calls(&lines))
+            Ok(count_unfinished_calls(&queues))
         };
         self.writer.write(resume).await
     }
 }
 
-/// Makes the calls that the line has accepted so far use `token` instead of their own Tollgate tokens.
-fn replace_token(change: &mut Change<'_>, line: &Line, token: String) -> Result<()> {
-    let token = change.shared.key().seal_value(line.id, Part::LineToken, token);
+/// Makes the calls that the queue has accepted so far use `token` instead of their own Tollgate tokens.
+fn replace_token(change: &mut Change<'_>, queue: &CallQueue, token: String) -> Result<()> {
+    let token = change.shared.key().seal_value(queue.id, Part::QueueToken, token);
     change.database.execute(
         "UPDATE tollgate_lines SET token = $2, token_until = (SELECT last_seq FROM tollgate_store) WHERE id = $1",
-        values![line.id, token],
+        values![queue.id, token],
     )
 }
 
-/// Ends both the line's hold and any pause for a problem.
-fn restart_line(change: &mut Change<'_>, line: &Line) -> Result<()> {
-    // Make the line due now, and measure its throughput (`paced`) afresh.
+/// Ends both the queue's hold and any pause for a problem.
+fn restart_queue(change: &mut Change<'_>, queue: &CallQueue) -> Result<()> {
+    // Make the queue due now, and measure its throughput (`paced`) afresh.
     change.database.execute(
         "UPDATE tollgate_lines SET hold = '', paused_until = 0, due_at = $2, paced = 0, pace_since = $2 WHERE id = $1",
-        values![line.id, change.now],
+        values![queue.id, change.now],
     )?;
-    // If the line had a problem, cancel the retry delays that it has caused. The affected calls are near the front,
+    // If the queue had a problem, cancel the retry delays that it has caused. The affected calls are near the front,
     // so 1000 calls are enough.
-    let cancel_delays_after = if line.problem.is_empty() { END_OF_TIME } else { change.now };
+    let cancel_delays_after = if queue.problem.is_empty() { END_OF_TIME } else { change.now };
     // `BETWEEN` instead of `=` makes PostgreSQL use the index on `(line, state, seq)`.
     change.database.execute(
         "UPDATE tollgate_calls SET due_at = 0 WHERE due_at > $2 AND seq IN
                         (SELECT seq FROM tollgate_calls WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} ORDER BY state, seq LIMIT 1000)",
-        values![line.id, cancel_delays_after],
+        values![queue.id, cancel_delays_after],
     )
 }
 
-/// Whether a new line starts paused. Schema 1 stored no orders, so if no order matches, this looks for a paused line with the
+/// Whether a new queue starts paused. Schema 1 stored no orders, so if no order matches, this looks for a paused queue with the
 /// same labels. `family` is the hash of those labels.
-pub(crate) fn is_paused(change: &mut Change<'_>, labels: &LineLabels, family: i64) -> Result<bool> {
+pub(crate) fn is_paused(change: &mut Change<'_>, labels: &QueueLabels, family: i64) -> Result<bool> {
     let orders = read_orders(change)?;
     if let Some(order) = orders.iter().rfind(|order| !order.is_damaged && order.selector.selects(labels)) {
         return Ok(order.is_paused || is_paused_by_administrator(&orders, labels));
@@ -177,7 +179,7 @@ pub(crate) fn is_paused(change: &mut Change<'_>, labels: &LineLabels, family: i6
     Ok(!change.database.query(paused, values![family])?.is_empty())
 }
 
-fn is_paused_by_administrator(orders: &[Order], labels: &LineLabels) -> bool {
+fn is_paused_by_administrator(orders: &[Order], labels: &QueueLabels) -> bool {
     let newest =
         orders.iter().rfind(|order| order.selector.by_administrator && order.selector.selects(labels));
     newest.is_some_and(|order| order.is_paused)
@@ -245,6 +247,6 @@ fn read_orders(change: &mut Change<'_>) -> Result<Vec<Order>> {
     Ok(orders)
 }
 
-fn count_unfinished_calls(lines: &[Line]) -> u64 {
-    lines.iter().map(|line| line.counts.open()).sum()
+fn count_unfinished_calls(queues: &[CallQueue]) -> u64 {
+    queues.iter().map(|queue| queue.counts.open()).sum()
 }

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    CallId, LineId, LineLabels, Result, Shared, Store,
+    CallId, QueueId, QueueLabels, Result, Shared, Store,
     call_row::CallRow,
     change::Change,
     imports,
@@ -32,8 +32,8 @@ pub struct LaterWrites {
 pub struct ChainedCall {
     /// The call.
     pub id: CallId,
-    /// The call's line.
-    pub line: LineId,
+    /// The call's queue.
+    pub queue: QueueId,
 }
 
 impl Store {
@@ -53,7 +53,7 @@ impl Store {
     }
 
     /// Counts the writes that an import has made to a resource after a call. The team, resource and consumer identify the import.
-    pub async fn later_writes(&self, import: LineLabels, after: CallId) -> Result<LaterWrites> {
+    pub async fn later_writes(&self, import: QueueLabels, after: CallId) -> Result<LaterWrites> {
         let select = "SELECT COUNT(*), COUNT(*) FILTER (WHERE chain = 0) FROM (
                 SELECT chain FROM tollgate_calls WHERE seq > $1 AND idempotency_key <> 0 AND (state <> {failed} OR {may_have_written})
                     AND line IN (SELECT id FROM tollgate_lines WHERE consumer = $2 AND team = $3 AND resource = $4)
@@ -114,7 +114,7 @@ pub(crate) fn superseded(database: &mut dyn Database, ids: &[CallId]) -> Result<
 }
 
 fn read_chained_calls(rows: Vec<Row>) -> Vec<ChainedCall> {
-    rows.into_iter().map(|mut row| ChainedCall { id: CallId::read(&mut row), line: row.integer() }).collect()
+    rows.into_iter().map(|mut row| ChainedCall { id: CallId::read(&mut row), queue: row.integer() }).collect()
 }
 
 /// Supersedes the dead letters that would overwrite these calls, which were just erased. Dead letters are kept for longer.

@@ -1,12 +1,12 @@
 //! Pages through the ids of the calls that match a filter, from the oldest or the newest end.
 //!
-//! A scan first notes the matching lines and the range of sequence numbers. Each page then shrinks that range
+//! A scan first notes the matching queues and the range of sequence numbers. Each page then shrinks that range
 //! from one end, so no call is returned twice, and calls that are accepted later are left out.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    CallId, LineId, LineLabels, Millis, Result, Shared, State, Store, lines,
+    CallId, Millis, QueueId, QueueLabels, Result, Shared, State, Store, queues,
     sql::{Database, values},
 };
 
@@ -22,8 +22,8 @@ const SELECT_NEWEST: &str = "SELECT seq, nonce, line FROM tollgate_calls WHERE s
 /// Selects calls.
 #[derive(Clone)]
 pub struct Filter {
-    /// Tests the labels of a call's line.
-    pub lines: Arc<dyn Fn(&LineLabels) -> bool + Send + Sync>,
+    /// Tests the labels of a call's queue.
+    pub queues: Arc<dyn Fn(&QueueLabels) -> bool + Send + Sync>,
     /// The allowed states.
     pub states: Vec<State>,
     /// Only calls that were accepted at this time or later.
@@ -34,8 +34,8 @@ pub struct Filter {
 pub struct Scan {
     store: Store,
     filter: Filter,
-    /// The lines that matched the filter when the scan began.
-    lines: BTreeSet<LineId>,
+    /// The queues that matched the filter when the scan began.
+    queues: BTreeSet<QueueId>,
     /// The sequence numbers `first..=last` are still to be looked at.
     first: i64,
     last: i64,
@@ -58,16 +58,16 @@ impl Store {
             let last = database.query_one("SELECT last_seq FROM tollgate_store", values![])?.integer();
             let first = database.query_one("SELECT MIN(seq) FROM tollgate_calls", values![])?.integer();
             let mut selected = BTreeSet::new();
-            for line in lines::all(database, shared)? {
-                let has_calls = line.counts.sum(|state| wanted.states.contains(&state)) > 0;
-                if has_calls && (wanted.lines)(&line.labels) {
-                    selected.insert(line.id);
+            for queue in queues::all(database, shared)? {
+                let has_calls = queue.counts.sum(|state| wanted.states.contains(&state)) > 0;
+                if has_calls && (wanted.queues)(&queue.labels) {
+                    selected.insert(queue.id);
                 }
             }
             Ok((selected, first, last))
         };
-        let (lines, first, last) = self.reader.read(read).await?;
-        Ok(Scan { store: self.clone(), filter, lines, first: after.map_or(first, |id| id.seq + 1), last })
+        let (queues, first, last) = self.reader.read(read).await?;
+        Ok(Scan { store: self.clone(), filter, queues, first: after.map_or(first, |id| id.seq + 1), last })
     }
 }
 
@@ -76,7 +76,7 @@ impl Scan {
     pub async fn next(&mut self, page: Page) -> Result<Vec<CallId>> {
         let (Page::Oldest(max) | Page::Newest(max)) = page;
         let mut ids = Vec::new();
-        while ids.len() < max && self.first <= self.last && !self.lines.is_empty() {
+        while ids.len() < max && self.first <= self.last && !self.queues.is_empty() {
             let (found, mut examined_up_to) = self.read(page).await?;
             let room = max - ids.len();
             let overflows_page = found.len() > room;
@@ -110,7 +110,7 @@ impl Scan {
             }
         };
         let state_mask = self.filter.states.iter().fold(0_i64, |mask, state| mask | (1 << *state as i64));
-        // Allow many rows even for a small page, because the rows of other lines are only filtered out below.
+        // Allow many rows even for a small page, because the rows of other queues are only filtered out below.
         let limit = max.max(1_000);
         let values = values![first, last, state_mask, self.filter.since, limit as i64];
         let rows = self.store.reader.read(move |database, _| database.query(select, values)).await?;
@@ -121,8 +121,8 @@ impl Scan {
         let mut ids = Vec::new();
         for mut row in rows {
             let id = CallId::read(&mut row);
-            let line = row.integer();
-            if self.lines.contains(&line) {
+            let queue = row.integer();
+            if self.queues.contains(&queue) {
                 ids.push(id);
             }
             if has_hit_limit {

@@ -7,7 +7,7 @@
 //! * [`record_optimistically`] predicts the row, which saves a round trip. With PostgreSQL, the writer tries it first if the steps
 //!   [`are_predictable`]. A wrong prediction fails the transaction, and the writer falls back to [`record`].
 //!
-//! No attempt begins while the call's line is held for an operator.
+//! No attempt begins while the call's queue is held for an operator.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ pub(crate) struct Step {
     pub last_ended: i64,
     /// Whether the store may already have the call as `sending`, because of an earlier step.
     pub is_begun: bool,
-    /// Whether the step adds to the line's count of requests. In a batch, this is set for only one call.
+    /// Whether the step adds to the queue's count of requests. In a batch, this is set for only one call.
     pub counts_request: bool,
     /// A hash that is equal for calls that may be merged into one request.
     pub batch: Option<i64>,
@@ -136,7 +136,7 @@ fn count_attempts(change: &mut Change<'_>, begun: i64) -> Result<()> {
 }
 
 /// An optimistic version of [`record`] that saves a round trip to PostgreSQL. Instead of reading the calls, it assumes that no
-/// other task has changed them. The transaction fails if a call differs, its line is held, or its response may not fit.
+/// other task has changed them. The transaction fails if a call differs, its queue is held, or its response may not fit.
 pub(crate) fn record_optimistically(change: &mut Change<'_>, steps: Vec<Step>) -> Result<Vec<StepResult>> {
     let calls: Vec<_> = steps.iter().map(Step::expected_call).collect();
     expect_unchanged(change, &steps, &calls);
@@ -158,7 +158,7 @@ fn expect_unchanged(change: &mut Change<'_>, steps: &[Step], calls: &[CallRow]) 
     // Each of the query's conditions stands in for a read:
     // * $1 to $8: the call is stored as predicted, and is not cancelled.
     // * `due_at >= 0`: the call is not overtaking an earlier write of its chain. See `Due::decode`.
-    // * $9 and $10: unless the call is `sending` already, its line is not held, and its team and the store have room.
+    // * $9 and $10: unless the call is `sending` already, its queue is not held, and its team and the store have room.
     // * $11: the chain that the step should empty, if any, has no blocked call.
     // `BETWEEN` instead of `=` makes PostgreSQL use the right index.
     let unchanged = "SELECT 1 FROM tollgate_calls AS own JOIN tollgate_lines ON id = line JOIN tollgate_teams USING (team)
@@ -258,7 +258,7 @@ impl Step {
 
     fn apply(self, call: &CallRow, change: &mut Change<'_>) -> Result<StepResult> {
         if self.counts_request {
-            change.count_request(call.line);
+            change.count_request(call.queue);
         }
         // The row without an attempt under way. Each action below starts from it.
         let ended = CallRow {

@@ -7,15 +7,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 
 use crate::{
-    Error, LineId, LineLabels, Result, Shared, State, Store,
+    Error, QueueId, QueueLabels, Result, Shared, State, Store,
     call_row::{CallRow, select_calls},
     change::Change,
     cipher::Part,
-    imports, lines,
+    imports, queues,
     sql::{Database, values},
 };
 
-/// The [hold](crate::Line::hold) of a line whose tenant had no credential.
+/// The [hold](crate::CallQueue::hold) of a queue whose tenant had no credential.
 pub const NO_CREDENTIAL: &str = "NO_CREDENTIAL";
 
 /// The most tenants, including removed ones.
@@ -122,30 +122,30 @@ impl Store {
         Ok(rows.into_iter().map(|mut row| row.text()).collect())
     }
 
-    /// Stops a line whose tenant has no credential, until a person resumes it. Returns whether the line has got that hold.
-    pub async fn hold_without_credential(&self, line: LineId) -> Result<bool> {
-        // The new hold replaces only `PAUSED`, or the empty hold of a running line.
+    /// Stops a queue whose tenant has no credential, until a person resumes it. Returns whether the queue has got that hold.
+    pub async fn hold_without_credential(&self, queue: QueueId) -> Result<bool> {
+        // The new hold replaces only `PAUSED`, or the empty hold of a running queue.
         //
-        // A store that looks like a restored backup holds all its lines. If that proves to be a false alarm, each line gets its
+        // A store that looks like a restored backup holds all its queues. If that proves to be a false alarm, each queue gets its
         // `earlier_hold` back, so set that column too.
         let hold = "UPDATE tollgate_lines SET hold = CASE WHEN hold IN ('', 'PAUSED') THEN $2 ELSE hold END, earlier_hold = $2
             WHERE id = $1 AND waiting + sending + blocked > 0 RETURNING hold";
         let rows = self
             .writer
-            .write(move |change| change.database.query(hold, values![line, NO_CREDENTIAL]))
+            .write(move |change| change.database.query(hold, values![queue, NO_CREDENTIAL]))
             .await?;
         Ok(rows.into_iter().any(|mut row| row.text() == NO_CREDENTIAL))
     }
 
-    /// Removes a tenant's data from the selected lines. Finished calls and all idempotency keys are erased. Unfinished calls are
+    /// Removes a tenant's data from the selected queues. Finished calls and all idempotency keys are erased. Unfinished calls are
     /// cancelled and lose their bodies, so that they cannot be retried. Returns the number of calls that were cancelled.
-    pub async fn forget_calls(&self, is_selected: impl Fn(&LineLabels) -> bool) -> Result<u64> {
-        let all = self.reader.read(lines::all).await?.into_iter();
-        let lines: Vec<_> = all.filter(|line| is_selected(&line.labels)).map(|line| line.id).collect();
+    pub async fn forget_calls(&self, is_selected: impl Fn(&QueueLabels) -> bool) -> Result<u64> {
+        let all = self.reader.read(queues::all).await?.into_iter();
+        let queues: Vec<_> = all.filter(|queue| is_selected(&queue.labels)).map(|queue| queue.id).collect();
         let mut cancelled = 0;
         for (first_state, last_state) in FORGET_ORDER {
-            for &line in &lines {
-                let calls = self.forget_in_batches(line, first_state, last_state).await?;
+            for &queue in &queues {
+                let calls = self.forget_in_batches(queue, first_state, last_state).await?;
                 if first_state.is_open() {
                     cancelled += calls;
                 }
@@ -157,12 +157,12 @@ impl Store {
         Ok(cancelled)
     }
 
-    /// Repeats `forget_batch` until the line has no calls in these states. Returns the total number of calls.
-    async fn forget_in_batches(&self, line: LineId, first_state: State, last_state: State) -> Result<u64> {
+    /// Repeats `forget_batch` until the queue has no calls in these states. Returns the total number of calls.
+    async fn forget_in_batches(&self, queue: QueueId, first_state: State, last_state: State) -> Result<u64> {
         let mut total = 0;
         loop {
             let calls =
-                self.writer.write(move |change| forget_batch(change, line, first_state, last_state)).await?;
+                self.writer.write(move |change| forget_batch(change, queue, first_state, last_state)).await?;
             if calls == 0 {
                 return Ok(total);
             }
@@ -171,13 +171,18 @@ impl Store {
     }
 }
 
-/// Takes a batch of a line's calls in the states `first_state..=last_state`, and returns their number. Cancels them if they are
+/// Takes a batch of a queue's calls in the states `first_state..=last_state`, and returns their number. Cancels them if they are
 /// unfinished (open), and erases them otherwise.
-fn forget_batch(change: &mut Change<'_>, line: LineId, first_state: State, last_state: State) -> Result<u64> {
+fn forget_batch(
+    change: &mut Change<'_>,
+    queue: QueueId,
+    first_state: State,
+    last_state: State,
+) -> Result<u64> {
     let select = select_calls!(
         "FROM tollgate_calls WHERE line = $1 AND state BETWEEN $2 AND $3 ORDER BY state, seq LIMIT $4"
     );
-    let calls = change.select(select, values![line, first_state as i64, last_state as i64, BATCH_MAX])?;
+    let calls = change.select(select, values![queue, first_state as i64, last_state as i64, BATCH_MAX])?;
     for call in &calls {
         if first_state.is_open() {
             cancel_and_erase_body(change, call)?;

@@ -1,13 +1,13 @@
 //! Keeps track of the running proxies, recovers the calls of those that have died, and erases expired calls.
 //!
-//! A proxy counts as alive while it has a row in `tollgate_proxies`. At most one proxy owns a line.
+//! A proxy counts as alive while it has a row in `tollgate_proxies`. At most one proxy owns a queue.
 //!
 //! | in the SQL | meaning |
 //! |---|---|
 //! | `expires_at > 0` | the call has finished |
 //! | `callback_at = 0` | no callback is pending |
 //! | `callback = 3` | the callback has failed |
-//! | `owner = 0` | no proxy owns the line |
+//! | `owner = 0` | no proxy owns the queue |
 //! | `kept > 0` | the import still has idempotency keys of erased calls |
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -37,12 +37,12 @@ const ERASED_MAX: i64 = 200;
 const ERASED_KEYS_MAX: i64 = 5 * ERASED_MAX;
 
 impl Store {
-    /// Shows that this proxy is running, and takes over the lines and calls of dead proxies. Call it every second or two.
+    /// Shows that this proxy is running, and takes over the queues and calls of dead proxies. Call it every second or two.
     pub async fn heartbeat(&self) -> Result<()> {
         self.writer.write(heartbeat).await
     }
 
-    /// Lets other proxies take over this proxy's lines at once.
+    /// Lets other proxies take over this proxy's queues at once.
     pub async fn leave(&self) -> Result<()> {
         let leave = |change: &mut Change<'_>| {
             change
@@ -108,7 +108,7 @@ pub(crate) fn join(change: &mut Change<'_>) -> Result<()> {
         }
     }
     heartbeat(change)?;
-    // Write the counts of the lines whose calls were recovered.
+    // Write the counts of the queues whose calls were recovered.
     change.apply_side_effects()
 }
 
@@ -159,7 +159,7 @@ fn register(change: &mut Change<'_>) -> Result<()> {
     )
 }
 
-/// Frees the lines of dead proxies. Their calls in flight are queued again if they are safe to repeat, and otherwise end as
+/// Frees the queues of dead proxies. Their calls in flight are queued again if they are safe to repeat, and otherwise end as
 /// unknown.
 fn recover(change: &mut Change<'_>) -> Result<()> {
     let free = "UPDATE tollgate_lines SET owner = 0, due_at = $1 WHERE owner > 0 AND owner NOT IN (SELECT id FROM tollgate_proxies)";

@@ -35,9 +35,9 @@ pub struct MaskedBody<B> {
     body: B,
     mask: Mask,
     /// The end of the data so far, which may be the start of the secret.
-    held: BytesMut,
+    withheld: BytesMut,
     has_body_ended: bool,
-    /// The trailers of the inner body, which must be sent after the `held` data.
+    /// The trailers of the inner body, which must be sent after the `withheld` data.
     trailers: Option<Frame<Bytes>>,
 }
 
@@ -87,7 +87,7 @@ impl Mask {
         response.map(|body| MaskedBody {
             body,
             mask: self,
-            held: BytesMut::new(),
+            withheld: BytesMut::new(),
             has_body_ended: false,
             trailers: None,
         })
@@ -128,9 +128,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MaskedBody<B> {
         }
         loop {
             if this.has_body_ended {
-                // The body has ended, so the held bytes are not the secret.
-                if !this.held.is_empty() {
-                    return Poll::Ready(Some(Ok(Frame::data(this.held.split().freeze()))));
+                // The body has ended, so the withheld bytes are not the secret.
+                if !this.withheld.is_empty() {
+                    return Poll::Ready(Some(Ok(Frame::data(this.withheld.split().freeze()))));
                 }
                 return Poll::Ready(this.trailers.take().map(Ok));
             }
@@ -138,11 +138,11 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MaskedBody<B> {
             // `into_data` returns a frame of trailers as `Err`.
             match frame.map(Frame::into_data) {
                 Some(Ok(data)) => {
-                    this.held.extend_from_slice(&data);
-                    this.mask.hide(&mut this.held);
-                    let safe_len = this.held.len() - this.mask.partial_match_len(&this.held);
+                    this.withheld.extend_from_slice(&data);
+                    this.mask.hide(&mut this.withheld);
+                    let safe_len = this.withheld.len() - this.mask.partial_match_len(&this.withheld);
                     if safe_len > 0 {
-                        return Poll::Ready(Some(Ok(Frame::data(this.held.split_to(safe_len).freeze()))));
+                        return Poll::Ready(Some(Ok(Frame::data(this.withheld.split_to(safe_len).freeze()))));
                     }
                 }
                 Some(Err(trailers)) => {
@@ -155,7 +155,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MaskedBody<B> {
     }
 
     fn is_end_stream(&self) -> bool {
-        if !self.held.is_empty() {
+        if !self.withheld.is_empty() {
             return false;
         }
         if self.has_body_ended { self.trailers.is_none() } else { self.body.is_end_stream() }
@@ -163,7 +163,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MaskedBody<B> {
 
     fn size_hint(&self) -> SizeHint {
         let rest = self.body.size_hint();
-        rest.exact().map_or_else(SizeHint::new, |rest| SizeHint::with_exact(rest + self.held.len() as u64))
+        rest.exact()
+            .map_or_else(SizeHint::new, |rest| SizeHint::with_exact(rest + self.withheld.len() as u64))
     }
 }
 

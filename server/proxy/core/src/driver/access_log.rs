@@ -141,14 +141,14 @@ impl Drop for Fields {
 /// Replaces each segment that may hold a key with `***`. Some vendors, such as Telegram, take their key in the path.
 fn without_secrets(path: &str) -> String {
     let segments: Vec<_> =
-        path.split('/').map(|segment| if may_hold_key(segment) { "***" } else { segment }).collect();
+        path.split('/').map(|segment| if may_contain_key(segment) { "***" } else { segment }).collect();
     let mut path = segments.join("/");
     let kept_bytes = (0..=PATH_BYTES_MAX).rfind(|end| path.is_char_boundary(*end)).unwrap_or(0);
     path.truncate(kept_bytes);
     path
 }
 
-fn may_hold_key(segment: &str) -> bool {
+fn may_contain_key(segment: &str) -> bool {
     let decoded = percent_decode_str(segment).decode_utf8_lossy();
     let is_in_word = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
     let mut words = decoded.split(|letter: char| !is_in_word(letter));

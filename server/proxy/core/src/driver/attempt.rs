@@ -280,7 +280,7 @@ fn record_and_decide(call: &mut Call, failure: &Failure, rejected: Option<Reject
                 )
             }),
         is_over_budget: failure.is_over_budget(),
-        held_for: failure.cluster_advice.as_ref().and_then(|advice| advice.wait),
+        paused_for: failure.cluster_advice.as_ref().and_then(|advice| advice.wait),
         time_left: call.wait.remaining(),
     };
     retry::decide(&call.history, situation, |try_number| failure.pause(try_number))

@@ -39,7 +39,7 @@ pub struct Situation {
     /// Whether the resource's retry budget is spent.
     pub is_over_budget: bool,
     /// How long the cluster pauses the calls of the key.
-    pub held_for: Option<Duration>,
+    pub paused_for: Option<Duration>,
     /// How much longer the call may wait.
     pub time_left: Duration,
 }
@@ -70,9 +70,9 @@ pub fn decide(history: &History, situation: Situation, backoff: impl Fn(u32) -> 
     }
 
     let patience = situation.patience_with_new_origin.unwrap_or(Duration::MAX);
-    let is_held_too_long =
-        situation.keys <= 1 && situation.held_for.is_some_and(|wait| wait >= situation.time_left);
-    if !situation.may_repeat || !situation.has_body || patience.is_zero() || is_held_too_long {
+    let is_paused_too_long =
+        situation.keys <= 1 && situation.paused_for.is_some_and(|wait| wait >= situation.time_left);
+    if !situation.may_repeat || !situation.has_body || patience.is_zero() || is_paused_too_long {
         return Next::Stop;
     }
     let try_number =
@@ -118,11 +118,11 @@ mod tests {
             patience_with_new_origin: None,
             similar_calls_succeed: false,
             is_over_budget: false,
-            held_for: None,
+            paused_for: None,
             time_left: seconds(60),
         };
         let final_verdict = Situation { may_repeat: false, keys: 3, ..usual };
-        let held = Situation { held_for: Some(seconds(90)), ..usual };
+        let paused = Situation { paused_for: Some(seconds(90)), ..usual };
         for (attempts, situation, expected) in [
             ("503 429 token 503", usual, Pause(seconds(2))),
             ("503 503 503 503 503 503", usual, GiveUp),
@@ -138,8 +138,8 @@ mod tests {
             ("503", final_verdict, Stop),
             ("429 429 429 429 429 429", usual, Pause(seconds(4))),
             ("429 429 429 429 429 429", Situation { similar_calls_succeed: true, ..usual }, GiveUp),
-            ("429", held, Stop),
-            ("429", Situation { keys: 2, ..held }, Pause(seconds(1))),
+            ("429", paused, Stop),
+            ("429", Situation { keys: 2, ..paused }, Pause(seconds(1))),
             ("token", final_verdict, ChangeCredential),
             ("red green", final_verdict, ChangeCredential),
             ("red red", final_verdict, Stop),

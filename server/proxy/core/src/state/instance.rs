@@ -138,9 +138,9 @@ impl Instance {
     /// Whether a call still uses this instance or one that it has replaced.
     pub(super) fn is_in_use(self: &Arc<Instance>) -> bool {
         // The table of instances holds one reference, so any other belongs to a call.
-        let is_held_by_call = Arc::strong_count(self) > 1;
+        let is_used_by_call = Arc::strong_count(self) > 1;
         // A replaced instance shares `flights` with this one, and lives only as long as a call holds it.
-        is_held_by_call || Arc::strong_count(&self.flights) > 1
+        is_used_by_call || Arc::strong_count(&self.flights) > 1
     }
 }
 

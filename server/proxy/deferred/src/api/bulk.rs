@@ -1,13 +1,13 @@
 //! Retries, cancels, supersedes, pauses and resumes all calls that a filter selects.
 //!
-//! Pausing and resuming apply to whole lines.
+//! Pausing and resuming apply to whole queues.
 
 use std::sync::Arc;
 
 use tollgate_client::v1::{ChangeImportRequest, ImportAction, RetryDeadLettersRequest};
 use tollgate_proxy::{Reason, Refusal, tenants::has_refresh_tokens, toolkit::Action};
 use tollgate_proxy_api::calls::Changed;
-use tollgate_store::{CallId, Filter, Line, LineLabels, Page, Selector, State, has_resource};
+use tollgate_store::{CallId, CallQueue, Filter, Page, QueueLabels, Selector, State, has_resource};
 use tracing::{info, warn};
 
 use super::{
@@ -28,8 +28,8 @@ pub(super) const OPEN: [State; 3] = [State::Waiting, State::Blocked, State::Send
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Command {
     ForEachCall(Operation),
-    PauseLines,
-    ResumeLines,
+    PauseQueues,
+    ResumeQueues,
 }
 
 impl Command {
@@ -38,8 +38,8 @@ impl Command {
             "retry" => Some(Command::ForEachCall(Operation::Retry)),
             "cancel" => Some(Command::ForEachCall(Operation::Cancel)),
             "supersede" => Some(Command::ForEachCall(Operation::Supersede)),
-            "pause" => Some(Command::PauseLines),
-            "resume" => Some(Command::ResumeLines),
+            "pause" => Some(Command::PauseQueues),
+            "resume" => Some(Command::ResumeQueues),
             _ => None,
         }
     }
@@ -72,7 +72,7 @@ impl Operation {
                     deferred.store.superseded(ids.clone()).await.map_err(store_error)?.len() as u64;
                 changed.calls = deferred
                     .store
-                    .retry(ids, move |line| viewer.token_for(line))
+                    .retry(ids, move |queue| viewer.token_for(queue))
                     .await
                     .map_err(store_error)?;
             }
@@ -151,16 +151,16 @@ pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Chang
             let filter = query.filter(viewer, Right::Change, default_states);
             changed = operation.apply_to_all(deferred, viewer, filter).await?;
         }
-        Some(Command::PauseLines) => changed.calls = pause_lines(deferred, viewer, &query).await?,
+        Some(Command::PauseQueues) => changed.calls = pause_queues(deferred, viewer, &query).await?,
         // The router passes only valid names, so `None` does not occur.
-        Some(Command::ResumeLines) | None => changed = resume_lines(api, &query).await?,
+        Some(Command::ResumeQueues) | None => changed = resume_queues(api, &query).await?,
     }
 
-    let selects_all_lines = query.lines == Selector::default();
-    if command == Some(Command::ResumeLines) {
+    let selects_all_queues = query.queues == Selector::default();
+    if command == Some(Command::ResumeQueues) {
         // Also resume the OAuth refreshes that a restore of the store has suspended. This affects the whole store, so it needs an
         // administrator's request without a filter.
-        if selects_all_lines && viewer.authorise(context, Action::ResumeRefreshes).await.is_ok() {
+        if selects_all_queues && viewer.authorise(context, Action::ResumeRefreshes).await.is_ok() {
             let were_suspended = refreshes::resume(deferred, viewer).await?;
             changed.resumed_refreshes = were_suspended && has_refresh_tokens(upstreams);
         }
@@ -170,8 +170,8 @@ pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Chang
     info!(operation = name, calls = changed.calls, "changed deferred calls");
 
     // Warn about a filter that may be misspelt.
-    if changed.calls == 0 && !selects_all_lines && !matches_any_line(deferred, viewer, &query).await? {
-        let later = if command == Some(Command::PauseLines) {
+    if changed.calls == 0 && !selects_all_queues && !matches_any_queue(deferred, viewer, &query).await? {
+        let later = if command == Some(Command::PauseQueues) {
             "; calls that match it later will be paused until you resume them"
         } else {
             ""
@@ -181,30 +181,31 @@ pub(super) async fn run(api: &Api<'_>, name: &str, query: Query) -> Result<Chang
     Ok(changed)
 }
 
-/// Pauses the selected lines that the viewer may change. Returns the number of affected calls.
-async fn pause_lines(deferred: &Deferred, viewer: &Viewer, query: &Query) -> Result<u64, Refusal> {
-    query.check_selects_lines()?;
-    let Some(lines) = viewer.narrow(query.lines.clone()) else { return Ok(0) };
-    deferred.store.pause(lines).await.map_err(store_error)
+/// Pauses the selected queues that the viewer may change. Returns the number of affected calls.
+async fn pause_queues(deferred: &Deferred, viewer: &Viewer, query: &Query) -> Result<u64, Refusal> {
+    query.check_selects_queues()?;
+    let Some(queues) = viewer.narrow(query.queues.clone()) else { return Ok(0) };
+    deferred.store.pause(queues).await.map_err(store_error)
 }
 
-/// Resumes the selected lines that the viewer may change. Fails if an administrator's pause keeps all of them stopped.
-async fn resume_lines(
+/// Resumes the selected queues that the viewer may change. Fails if an administrator's pause keeps all of them stopped.
+async fn resume_queues(
     Api { deferred, context, viewer, .. }: &Api<'_>,
     query: &Query,
 ) -> Result<Changed, Refusal> {
-    query.check_selects_lines()?;
-    let Some(mut selector) = viewer.narrow(query.lines.clone()) else { return Ok(Changed::default()) };
+    query.check_selects_queues()?;
+    let Some(mut selector) = viewer.narrow(query.queues.clone()) else { return Ok(Changed::default()) };
     let ends_any_pause = viewer.authorise(context, Action::EndAnyPause).await;
     selector.by_administrator = ends_any_pause.is_ok();
     let viewer = viewer.clone();
-    let resuming = deferred.store.resume(selector.clone(), move |line| replacement_token(&viewer, line));
+    let resuming = deferred.store.resume(selector.clone(), move |queue| replacement_token(&viewer, queue));
     let mut changed = Changed { calls: resuming.await.map_err(store_error)?, ..Changed::default() };
 
     let Err(refusal) = ends_any_pause else { return Ok(changed) };
-    let mut lines = deferred.store.lines().await.map_err(store_error)?;
-    lines.retain(|line| !line.hold.is_empty() && line.counts.open() > 0 && selector.selects(&line.labels));
-    if !lines.is_empty() {
+    let mut queues = deferred.store.queues().await.map_err(store_error)?;
+    queues
+        .retain(|queue| !queue.hold.is_empty() && queue.counts.open() > 0 && selector.selects(&queue.labels));
+    if !queues.is_empty() {
         if changed.calls == 0 {
             return Err(refusal);
         }
@@ -213,16 +214,20 @@ async fn resume_lines(
     Ok(changed)
 }
 
-/// Whether the query selects a stored line that the viewer may change.
-async fn matches_any_line(deferred: &Deferred, viewer: &Arc<Viewer>, query: &Query) -> Result<bool, Refusal> {
-    let lines = deferred.store.lines().await.map_err(store_error)?;
-    let is_selected = query.line_filter(viewer, Right::Change);
-    Ok(lines.iter().any(|line| is_selected(&line.labels)))
+/// Whether the query selects a stored queue that the viewer may change.
+async fn matches_any_queue(
+    deferred: &Deferred,
+    viewer: &Arc<Viewer>,
+    query: &Query,
+) -> Result<bool, Refusal> {
+    let queues = deferred.store.queues().await.map_err(store_error)?;
+    let is_selected = query.queue_filter(viewer, Right::Change);
+    Ok(queues.iter().any(|queue| is_selected(&queue.labels)))
 }
 
-/// Returns the viewer's Tollgate token for the line's calls to use, if the line is paused because their own token was rejected.
-fn replacement_token(viewer: &Viewer, line: &Line) -> Option<String> {
-    if line.problem == Reason::Unauthenticated.code() { viewer.token_for(&line.labels) } else { None }
+/// Returns the viewer's Tollgate token for the queue's calls to use, if the queue is paused because their own token was rejected.
+fn replacement_token(viewer: &Viewer, queue: &CallQueue) -> Option<String> {
+    if queue.problem == Reason::Unauthenticated.code() { viewer.token_for(&queue.labels) } else { None }
 }
 
 /// Pauses, resumes or cancels imports for users of the dashboard. The requests arrive in the cluster's response to the proxy's
@@ -233,7 +238,7 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
         let ChangeImportRequest { resource, consumer, team, .. } = request;
         let name = consumer.clone();
         // `covered` would restrict the selection to the resources of an access token.
-        let lines = Selector {
+        let queues = Selector {
             resource: Some(resource),
             consumer: Some(consumer),
             team: Some(team),
@@ -242,14 +247,14 @@ pub async fn change_imports_for_dashboard(deferred: Arc<Deferred>, requests: Vec
         };
         let changed = match action {
             ImportAction::Unspecified => continue,
-            ImportAction::Pause => deferred.store.pause(lines).await.map_err(store_error),
+            ImportAction::Pause => deferred.store.pause(queues).await.map_err(store_error),
             ImportAction::Resume => {
                 // `None` lets the calls keep their stored Tollgate tokens.
-                deferred.store.resume(lines, |_| None).await.map_err(store_error)
+                deferred.store.resume(queues, |_| None).await.map_err(store_error)
             }
             ImportAction::Cancel => {
                 let filter = Filter {
-                    lines: Arc::new(move |line| lines.selects(line)),
+                    queues: Arc::new(move |queue| queues.selects(queue)),
                     states: OPEN.to_vec(),
                     since: None,
                 };
@@ -284,15 +289,15 @@ pub async fn retry_for_dashboard(
 async fn retry_dead_letters(deferred: &Deferred, resource: String, id: &str) -> Result<Changed, Refusal> {
     // This viewer has no Tollgate token, so the retried calls keep their stored ones.
     let viewer = Arc::new(Viewer::default());
-    let is_selected = move |line: &LineLabels| has_resource(&resource, &line.resource);
+    let is_selected = move |queue: &QueueLabels| has_resource(&resource, &queue.resource);
     if id.is_empty() {
-        let filter = Filter { lines: Arc::new(is_selected), states: vec![State::Failed], since: None };
+        let filter = Filter { queues: Arc::new(is_selected), states: vec![State::Failed], since: None };
         return Operation::Retry.apply_to_all(deferred, &viewer, filter).await;
     }
 
     // An invalid id finds no call.
     let mut records = deferred.store.records(id.parse().into_iter().collect()).await.map_err(store_error)?;
-    records.retain(|record| record.state.is_dead() && is_selected(&record.position.line.labels));
+    records.retain(|record| record.state.is_dead() && is_selected(&record.position.queue.labels));
     let ids = records.iter().map(|record| record.id).collect();
     Operation::Retry.apply(deferred, &viewer, ids, &[]).await
 }

@@ -134,7 +134,7 @@ impl Api<'_> {
             for acceptance in self.deferred.store.accept_all(chunk).await.map_err(not_stored)? {
                 answers.push(match acceptance {
                     Acceptance::Stored(id, position) => {
-                        self.deferred.wake(position.line.id);
+                        self.deferred.wake(position.queue.id);
                         Answer {
                             id: Some(id.to_string()),
                             state: Some(CallState::Waiting),

@@ -3,7 +3,7 @@
 //! Each call of an import has an idempotency key, so that a second run can skip the
 //! rows that were already sent. The store keeps these keys for longer than the calls.
 //!
-//! A line's `consumer` label names its import, and `team` is the group of access tokens that submitted the calls. `self.viewer`
+//! A queue's `consumer` label names its import, and `team` is the group of access tokens that submitted the calls. `self.viewer`
 //! holds the rights of the requester.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tollgate_proxy_api::{
     calls::Changed,
     imports::{CallResult, Ids, Import, Imports, LaterCalls, Results},
 };
-use tollgate_store::{CallId, LineLabels, Millis, State, StoredResult};
+use tollgate_store::{CallId, Millis, QueueLabels, State, StoredResult};
 
 use super::{
     Api, LISTED_MAX, PAGE_BYTES,
@@ -35,18 +35,18 @@ struct Totals {
 impl Api<'_> {
     /// For each import and resource, counts the calls that the vendor has performed or may yet perform, and the expired keys.
     pub(super) async fn imports(&self, query: Query) -> Result<Imports, Refusal> {
-        query.check_selects_lines()?;
+        query.check_selects_queues()?;
         let store = &self.deferred.store;
-        let is_selected = query.line_filter(&self.viewer, Right::Follow);
-        let lines = store.lines().await.map_err(store_error)?;
+        let is_selected = query.queue_filter(&self.viewer, Right::Follow);
+        let queues = store.queues().await.map_err(store_error)?;
         let imports_with_erased_calls = store.imports().await.map_err(store_error)?;
 
         // Add up the calls that are still stored, and then the erased calls, for which the store only keeps keys and counts.
         let mut imports = BTreeMap::<_, Totals>::new();
-        for line in &lines {
-            if line.labels.is_import() && is_selected(&line.labels) {
-                let totals = imports.entry(import_key(&line.labels)).or_default();
-                totals.calls += line.counts.sum(|state| !matches!(state, State::Failed | State::Cancelled));
+        for queue in &queues {
+            if queue.labels.is_import() && is_selected(&queue.labels) {
+                let totals = imports.entry(import_key(&queue.labels)).or_default();
+                totals.calls += queue.counts.sum(|state| !matches!(state, State::Failed | State::Cancelled));
             }
         }
         for import in &imports_with_erased_calls {
@@ -61,11 +61,11 @@ impl Api<'_> {
 
         let mut listed = Vec::new();
         for ((consumer, resource, team), Totals { calls, expired_keys, erased_age_seconds }) in imports {
-            let labels = LineLabels {
+            let labels = QueueLabels {
                 team: team.clone(),
                 resource: resource.clone(),
                 consumer: consumer.clone(),
-                ..LineLabels::default()
+                ..QueueLabels::default()
             };
             // If the query names a call in `after`, also count the import's later writes, which may have overwritten its data.
             let mut later = None;
@@ -75,7 +75,7 @@ impl Api<'_> {
                 // `unordered` counts the writes for which it does not know that, so they may have changed any record.
                 later = Some(LaterCalls { calls: writes.all, unordered: writes.unordered });
             }
-            let LineLabels { team, resource, consumer, .. } = labels;
+            let QueueLabels { team, resource, consumer, .. } = labels;
             listed.push(Import { consumer, resource, team, calls, expired_keys, erased_age_seconds, later });
         }
         Ok(Imports { imports: listed })
@@ -86,7 +86,7 @@ impl Api<'_> {
     pub(super) async fn withdraw(&self, ids: Ids) -> Result<Changed, Refusal> {
         let mut open = Vec::new();
         for record in self.deferred.store.records(parse_ids(ids)?).await.map_err(store_error)? {
-            let labels = &record.position.line.labels;
+            let labels = &record.position.queue.labels;
             if record.state.is_open() && self.viewer.may(Right::Follow, labels) {
                 self.viewer.check_may_change(labels)?;
                 open.push(record.id);
@@ -116,7 +116,7 @@ impl Api<'_> {
 }
 
 /// The labels by which imports are grouped and sorted.
-fn import_key(labels: &LineLabels) -> (&String, &String, &String) {
+fn import_key(labels: &QueueLabels) -> (&String, &String, &String) {
     (&labels.consumer, &labels.resource, &labels.team)
 }
 

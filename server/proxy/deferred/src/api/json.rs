@@ -41,7 +41,7 @@ pub fn state(state: State) -> CallState {
 }
 
 pub fn call(record: &Record) -> Call {
-    let labels = &record.position.line.labels;
+    let labels = &record.position.queue.labels;
     let outcome = record.outcome.as_ref();
     // These count the vendor's records, such as contacts, in a batch write.
     let record_counts = outcome.and_then(|outcome| outcome.records);

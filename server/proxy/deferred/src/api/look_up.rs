@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use http::Method;
 use tollgate_proxy::{Refusal, toolkit::Call};
 use tollgate_proxy_api::imports::{Answer, CallKind};
-use tollgate_store::{CallId, ExistingCall, LineId, LineLabels, NewCall};
+use tollgate_store::{CallId, ExistingCall, NewCall, QueueId, QueueLabels};
 
 use super::{Api, json};
 use crate::{demand::Demand, pauses::pause, store_error};
@@ -63,7 +63,7 @@ impl Api<'_> {
         Ok(chains_and_ids.into_iter().zip(next).filter_map(|((_, id), next)| Some((id, next?))).collect())
     }
 
-    /// For each call, finds a stuck call for which it would wait. A stored call is *stuck* if its line is paused because of a
+    /// For each call, finds a stuck call for which it would wait. A stored call is *stuck* if its queue is paused because of a
     /// credential. A call waits for the call with the same idempotency key, and for earlier calls of its chain. Of the latter,
     /// only those with the same consumer are reported.
     async fn stuck_calls(
@@ -72,8 +72,8 @@ impl Api<'_> {
         earlier_calls: &[Option<ExistingCall>],
     ) -> Result<Vec<Option<CallId>>, Refusal> {
         let store = &self.deferred.store;
-        let stuck_lines = self.stuck_lines().await?;
-        if stuck_lines.is_empty() {
+        let stuck_queues = self.stuck_queues().await?;
+        if stuck_queues.is_empty() {
             return Ok(vec![None; calls.len()]);
         }
         // Read as many stored calls from the front of each chain as the chain has new calls. Each new call can then report a
@@ -93,14 +93,14 @@ impl Api<'_> {
         for (call, earlier) in calls.iter().zip(earlier_calls) {
             if let Some(earlier) = earlier
                 && earlier.state.is_open()
-                && stuck_lines.contains_key(&earlier.line)
+                && stuck_queues.contains_key(&earlier.queue)
             {
                 stuck.push(Some(earlier.id));
                 continue;
             }
             let call_ahead = call.chain.and_then(|chain| calls_ahead_by_chain.get_mut(&chain)?.next());
             if let Some(ahead) = call_ahead
-                && stuck_lines.get(&ahead.line).is_some_and(|line| line.consumer == call.labels.consumer)
+                && stuck_queues.get(&ahead.queue).is_some_and(|queue| queue.consumer == call.labels.consumer)
             {
                 stuck.push(Some(ahead.id));
             } else {
@@ -110,15 +110,15 @@ impl Api<'_> {
         Ok(stuck)
     }
 
-    /// The lines that are paused because of a credential.
-    async fn stuck_lines(&self) -> Result<HashMap<LineId, LineLabels>, Refusal> {
-        let mut stuck_lines = HashMap::new();
-        for line in self.deferred.store.lines().await.map_err(store_error)? {
-            if pause(&line).is_some_and(|pause| pause.needs_credential()) {
-                stuck_lines.insert(line.id, line.labels);
+    /// The queues that are paused because of a credential.
+    async fn stuck_queues(&self) -> Result<HashMap<QueueId, QueueLabels>, Refusal> {
+        let mut stuck_queues = HashMap::new();
+        for queue in self.deferred.store.queues().await.map_err(store_error)? {
+            if pause(&queue).is_some_and(|pause| pause.needs_credential()) {
+                stuck_queues.insert(queue.id, queue.labels);
             }
         }
-        Ok(stuck_lines)
+        Ok(stuck_queues)
     }
 }
 

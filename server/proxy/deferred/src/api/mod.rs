@@ -30,7 +30,7 @@ use tollgate_proxy_api::{
     backlogs::Backlogs,
     calls::{self, Details, Receipt, Summary},
 };
-use tollgate_store::{CallId, LineLabels, Outcome, Page, Record, State};
+use tollgate_store::{CallId, Outcome, Page, QueueLabels, Record, State};
 
 pub use self::bulk::{change_imports_for_dashboard, retry_for_dashboard};
 use self::{
@@ -40,7 +40,7 @@ use self::{
 };
 use crate::{
     BODY_BYTES_MAX, Deferred, backlog, forecast::Forecast, no_store, request::from_pairs, store_error,
-    upstreams::LineUpstreams,
+    upstreams::QueueUpstreams,
 };
 
 pub const PREFIX: &str = "/_calls";
@@ -151,14 +151,14 @@ impl Api<'_> {
         let records = self.deferred.store.records(ids).await.map_err(store_error)?;
         records
             .into_iter()
-            .find(|record| self.viewer.may(Right::Follow, &record.position.line.labels))
+            .find(|record| self.viewer.may(Right::Follow, &record.position.queue.labels))
             .ok_or_else(not_found)
     }
 
     fn forecast(&self, record: &Record) -> Forecast {
         self.deferred.forecast_for_record(
             record,
-            self.upstreams.definition_of(&record.position.line.labels).as_deref(),
+            self.upstreams.definition_of(&record.position.queue.labels).as_deref(),
         )
     }
 
@@ -229,26 +229,26 @@ impl Api<'_> {
         Ok(ok(calls::Page { calls, next }))
     }
 
-    /// Sums up the selected lines by resource, consumer, priority and team.
+    /// Sums up the selected queues by resource, consumer, priority and team.
     async fn backlogs(&self, query: Query) -> Result<Backlogs, Refusal> {
-        query.check_selects_lines()?;
-        let lines = self.deferred.store.lines().await.map_err(store_error)?;
-        let is_selected = query.line_filter(&self.viewer, Right::Follow);
-        let group = |line: &tollgate_store::Line| {
-            if !is_selected(&line.labels) {
+        query.check_selects_queues()?;
+        let queues = self.deferred.store.queues().await.map_err(store_error)?;
+        let is_selected = query.queue_filter(&self.viewer, Right::Follow);
+        let group = |queue: &tollgate_store::CallQueue| {
+            if !is_selected(&queue.labels) {
                 return None;
             }
-            let LineLabels { resource, consumer, priority, team, .. } = line.labels.clone();
+            let QueueLabels { resource, consumer, priority, team, .. } = queue.labels.clone();
             Some(json::BacklogLabels { resource, consumer, priority, team })
         };
-        let backlogs = backlog::sum(self.deferred, &lines, self.upstreams, group);
+        let backlogs = backlog::sum(self.deferred, &queues, self.upstreams, group);
         Ok(Backlogs { backlogs: backlogs.iter().map(|(labels, sum)| json::backlog(labels, sum)).collect() })
     }
 
     /// Retries or cancels one call. Fails with 409 if the call's state does not allow that.
     async fn change(&self, id: &str, operation: Operation) -> Result<Summary, Refusal> {
         let record = self.find(id).await?;
-        self.viewer.check_may_change(&record.position.line.labels)?;
+        self.viewer.check_may_change(&record.position.queue.labels)?;
         // A retry ignores this list.
         let cancellable = [State::Waiting, State::Blocked, State::Failed, State::Unknown];
         let changed = operation.apply(self.deferred, &self.viewer, vec![record.id], &cancellable).await?;

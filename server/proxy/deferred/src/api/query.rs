@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tollgate_definitions::duration;
 use tollgate_proxy::Refusal;
-use tollgate_store::{CallId, Filter, LineLabels, Millis, Selector, State, millis};
+use tollgate_store::{CallId, Filter, Millis, QueueLabels, Selector, State, millis};
 
 use super::viewer::{Right, Viewer};
 
@@ -15,8 +15,8 @@ const VALUE_BYTES_MAX: usize = 256;
 
 #[derive(Default)]
 pub struct Query {
-    /// Selects lines by resource, consumer and team.
-    pub lines: Selector,
+    /// Selects queues by resource, consumer and team.
+    pub queues: Selector,
     states: Vec<State>,
     /// Selects the calls that were accepted at this Unix time or later.
     since: Option<Millis>,
@@ -46,9 +46,9 @@ impl Query {
         }
         let boolean = || value.parse::<bool>().map_err(|_| "must be true or false");
         match name {
-            "resource" => self.lines.resource = Some(value.to_owned()),
-            "consumer" => self.lines.consumer = Some(value.to_owned()),
-            "team" => self.lines.team = Some(value.to_owned()),
+            "resource" => self.queues.resource = Some(value.to_owned()),
+            "consumer" => self.queues.consumer = Some(value.to_owned()),
+            "team" => self.queues.team = Some(value.to_owned()),
             "state" => {
                 for word in value.split(',') {
                     self.states.extend(states_named(word)?);
@@ -74,31 +74,32 @@ impl Query {
     /// names no state, the filter selects the `default` states.
     pub fn filter(&self, viewer: &Arc<Viewer>, right: Right, default: &[State]) -> Filter {
         let states = if self.states.is_empty() { default.to_vec() } else { self.states.clone() };
-        Filter { lines: self.line_filter(viewer, right), states, since: self.since }
+        Filter { queues: self.queue_filter(viewer, right), states, since: self.since }
     }
 
-    /// Builds a test for the lines that match the query and on which the requester has the `right`.
-    pub fn line_filter(
+    /// Builds a test for the queues that match the query and on which the requester has the `right`.
+    pub fn queue_filter(
         &self,
         viewer: &Arc<Viewer>,
         right: Right,
-    ) -> Arc<dyn Fn(&LineLabels) -> bool + Send + Sync> {
+    ) -> Arc<dyn Fn(&QueueLabels) -> bool + Send + Sync> {
         let viewer = viewer.clone();
-        let lines = self.lines.clone();
-        Arc::new(move |line: &LineLabels| lines.selects(line) && viewer.may(right, line))
+        let queues = self.queues.clone();
+        Arc::new(move |queue: &QueueLabels| queues.selects(queue) && viewer.may(right, queue))
     }
 
     /// Fails unless the query has a filter or `all=true`, so that a forgotten filter cannot change all calls.
     pub fn check_is_deliberate(&self) -> Result<(), Refusal> {
-        let has_filter = self.lines != Selector::default() || !self.states.is_empty() || self.since.is_some();
+        let has_filter =
+            self.queues != Selector::default() || !self.states.is_empty() || self.since.is_some();
         if has_filter || self.selects_all {
             return Ok(());
         }
         Err(Refusal::invalid("select calls by resource, consumer, team, state or since, or send all=true"))
     }
 
-    /// Fails if the query has `state` or `since`. Routes that work on whole lines cannot apply these filters.
-    pub fn check_selects_lines(&self) -> Result<(), Refusal> {
+    /// Fails if the query has `state` or `since`. Routes that work on whole queues cannot apply these filters.
+    pub fn check_selects_queues(&self) -> Result<(), Refusal> {
         if self.states.is_empty() && self.since.is_none() {
             return Ok(());
         }

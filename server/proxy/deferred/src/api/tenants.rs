@@ -16,11 +16,11 @@ use tollgate_proxy::{
 };
 use tollgate_proxy_api::tenants::{Removed, Resumed, Source, Tenant, TenantState, Tenants};
 use tollgate_runtime::clock;
-use tollgate_store::{Line, NO_CREDENTIAL, Selector, State, TenantWrite};
+use tollgate_store::{CallQueue, NO_CREDENTIAL, Selector, State, TenantWrite};
 use tracing::info;
 
 use super::{json::time, ok, read_json, refreshes, viewer::Viewer};
-use crate::{Deferred, store_error, upstreams::LineUpstreams};
+use crate::{Deferred, store_error, upstreams::QueueUpstreams};
 
 pub const PREFIX: &str = "/_tenants";
 
@@ -127,10 +127,10 @@ impl Api {
         only: Option<&str>,
     ) -> Result<(), Refusal> {
         let Some(deferred) = &self.deferred else { return Ok(()) };
-        let lines = deferred.store.lines().await.map_err(store_error)?;
-        for line in lines.iter().filter(|line| line.hold == NO_CREDENTIAL) {
-            let Some(instances) = self.upstreams.of_line(&line.labels) else { continue };
-            let Some(tenant) = instances.upstream.tenant_of(&line.labels.resource) else { continue };
+        let queues = deferred.store.queues().await.map_err(store_error)?;
+        for queue in queues.iter().filter(|queue| queue.hold == NO_CREDENTIAL) {
+            let Some(instances) = self.upstreams.of_queue(&queue.labels) else { continue };
+            let Some(tenant) = instances.upstream.tenant_of(&queue.labels.resource) else { continue };
             let name = instances.upstream.resource().replace('*', tenant);
             if only.is_none_or(|only| only == name) {
                 by_name.entry(name.clone()).or_insert_with(|| TenantStatus::missing(name));
@@ -260,11 +260,11 @@ impl Api {
         Err(Refusal::unavailable(Reason::ClusterUnavailable, message))
     }
 
-    /// Erases the tenant's calls, and ends the pauses of the tenant's lines. Returns the number of cancelled calls.
+    /// Erases the tenant's calls, and ends the pauses of the tenant's queues. Returns the number of cancelled calls.
     async fn forget_calls(&self, tenant: &NamedTenant) -> Result<u64, Refusal> {
         let Some(store) = self.deferred.as_ref().map(|deferred| &deferred.store) else { return Ok(0) };
         let cancelled = store
-            .forget_calls(|line| tenant.has(&line.upstream, &line.resource))
+            .forget_calls(|queue| tenant.has(&queue.upstream, &queue.resource))
             .await
             .map_err(store_error)?;
 
@@ -274,8 +274,8 @@ impl Api {
             resources.push(format!("{}/*", tenant.instance));
         }
         for resource in resources {
-            let lines = Selector { resource: Some(resource), by_administrator: true, ..Selector::default() };
-            store.resume(lines, no_new_token).await.map_err(store_error)?;
+            let queues = Selector { resource: Some(resource), by_administrator: true, ..Selector::default() };
+            store.resume(queues, no_new_token).await.map_err(store_error)?;
         }
         Ok(cancelled)
     }
@@ -313,7 +313,7 @@ fn found_no_credential_files(removal: &TenantSecrets) -> bool {
 }
 
 /// The argument for `Store::resume` that lets each call keep the Tollgate token with which it was stored.
-fn no_new_token(_: &Line) -> Option<String> {
+fn no_new_token(_: &CallQueue) -> Option<String> {
     None
 }
 
@@ -321,10 +321,10 @@ fn no_new_token(_: &Line) -> Option<String> {
 async fn check_has_no_calls(deferred: &Deferred, tenant: &NamedTenant) -> Result<(), Refusal> {
     let mut waiting = 0;
     let mut finished = 0;
-    for line in deferred.store.lines().await.map_err(store_error)? {
-        if tenant.has(&line.labels.upstream, &line.labels.resource) {
-            waiting += line.counts.open();
-            finished += line.counts.sum(|state| !state.is_open() && state != State::Cancelled);
+    for queue in deferred.store.queues().await.map_err(store_error)? {
+        if tenant.has(&queue.labels.upstream, &queue.labels.resource) {
+            waiting += queue.counts.open();
+            finished += queue.counts.sum(|state| !state.is_open() && state != State::Cancelled);
         }
     }
     if waiting + finished == 0 {

@@ -3,7 +3,7 @@
 //! A Tollgate token gives access to the calls of its own team, on the resources that it covers. With the `administration`
 //! permission, it gives access to the calls of all teams on these resources. Callers without a token form one team.
 //!
-//! Access is checked for a whole line, whose calls have the same team, resource, consumer and priority.
+//! Access is checked for a whole queue, whose calls have the same team, resource, consumer and priority.
 
 use http::request::Parts;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use tollgate_proxy::{
     Refusal,
     toolkit::{Action, Bearer, Context, DECISION_TIME, take_token},
 };
-use tollgate_store::{LineLabels, Selector};
+use tollgate_store::{QueueLabels, Selector};
 
 use crate::new_call::team;
 
@@ -51,27 +51,27 @@ impl Viewer {
         context.access.authorise(action, secret, Instant::now() + DECISION_TIME).await.map(drop)
     }
 
-    /// Whether the viewer has the right on the line's calls.
-    pub fn may(&self, right: Right, line: &LineLabels) -> bool {
-        let is_own = line.team == self.team;
+    /// Whether the viewer has the right on the queue's calls.
+    pub fn may(&self, right: Right, queue: &QueueLabels) -> bool {
+        let is_own = queue.team == self.team;
         let Some(bearer) = &self.bearer else { return is_own };
         let may_as_worker = match right {
             Right::Follow => {
-                is_own || self.inherits_calls && line.team.is_empty() && bearer.has(Permission::Permits)
+                is_own || self.inherits_calls && queue.team.is_empty() && bearer.has(Permission::Permits)
             }
             Right::Read => is_own,
             Right::Change => is_own && bearer.has(Permission::Permits),
         };
-        (may_as_worker || bearer.has(Permission::Administration)) && bearer.covers(&line.resource)
+        (may_as_worker || bearer.has(Permission::Administration)) && bearer.covers(&queue.resource)
     }
 
-    /// Fails unless the viewer may change the calls of a line that it may follow.
-    pub fn check_may_change(&self, line: &LineLabels) -> Result<(), Refusal> {
-        if self.may(Right::Change, line) {
+    /// Fails unless the viewer may change the calls of a queue that it may follow.
+    pub fn check_may_change(&self, queue: &QueueLabels) -> Result<(), Refusal> {
+        if self.may(Right::Change, queue) {
             return Ok(());
         }
         let mut refusal = Action::ChangeCalls.refusal();
-        if line.team != self.team {
+        if queue.team != self.team {
             "the call was deferred without a token, so changing it needs `administration`"
                 .clone_into(&mut refusal.message);
         }
@@ -83,17 +83,17 @@ impl Viewer {
         self.bearer.as_ref().is_none_or(|bearer| bearer.covers(resource))
     }
 
-    /// Narrows a selection to the lines that the viewer may change. `None` if it names another team.
-    pub fn narrow(&self, lines: Selector) -> Option<Selector> {
+    /// Narrows a selection to the queues that the viewer may change. `None` if it names another team.
+    pub fn narrow(&self, queues: Selector) -> Option<Selector> {
         // Select only the resources that the token covers. Without a token, `None` allows all resources.
         let covered = self.bearer.as_ref().map(|bearer| bearer.resources().to_vec());
         if self.bearer.as_ref().is_some_and(|bearer| bearer.has(Permission::Administration)) {
-            return Some(Selector { covered, by_administrator: true, ..lines });
+            return Some(Selector { covered, by_administrator: true, ..queues });
         }
-        if lines.team.as_ref().is_some_and(|team| *team != self.team) {
+        if queues.team.as_ref().is_some_and(|team| *team != self.team) {
             return None;
         }
-        Some(Selector { covered, team: Some(self.team.clone()), ..lines })
+        Some(Selector { covered, team: Some(self.team.clone()), ..queues })
     }
 
     /// The name of the viewer's token.
@@ -106,12 +106,12 @@ impl Viewer {
         self.bearer.as_ref().map(|bearer| bearer.secret.as_str())
     }
 
-    /// The secret of the viewer's token, if the line's calls may be sent with it instead of the token with which they were
+    /// The secret of the viewer's token, if the queue's calls may be sent with it instead of the token with which they were
     /// stored.
-    pub fn token_for(&self, line: &LineLabels) -> Option<String> {
+    pub fn token_for(&self, queue: &QueueLabels) -> Option<String> {
         let bearer = self.bearer.as_ref()?;
-        let allows_consumer = line.is_import() || bearer.allows_consumer(&line.consumer);
-        let can_replace = line.team == self.team && bearer.has(Permission::Permits) && allows_consumer;
+        let allows_consumer = queue.is_import() || bearer.allows_consumer(&queue.consumer);
+        let can_replace = queue.team == self.team && bearer.has(Permission::Permits) && allows_consumer;
         can_replace.then(|| bearer.secret.clone())
     }
 }

@@ -1,9 +1,9 @@
-//! Pauses all lines if the database may have lost commits. Such a database may list calls as waiting
+//! Pauses all queues if the database may have lost commits. Such a database may list calls as waiting
 //! that were already sent to the vendor.
 //!
 //! A database gets a new identity when it is restored from a copy, but also in a switchover that loses nothing. Only the running
 //! proxies can tell the two apart: each numbers its transactions, and knows which of them was committed last. So the first proxy
-//! that sees a new identity pauses the lines, and the pause ends when every listed proxy has found its last commit.
+//! that sees a new identity pauses the queues, and the pause ends when every listed proxy has found its last commit.
 //! The [hold on OAuth refreshes](refresh_hold) begins and ends with that pause.
 
 use tracing::{info, warn};
@@ -40,8 +40,8 @@ pub fn mark(database: &mut dyn Database, proxy: i64, last: Option<i64>, number: 
     )
 }
 
-/// Checks a new connection for lost commits, and pauses all lines if some may be lost. `is_declared_copy` means that
-/// the operator has declared the database a copy, which always pauses the lines.
+/// Checks a new connection for lost commits, and pauses all queues if some may be lost. `is_declared_copy` means that
+/// the operator has declared the database a copy, which always pauses the queues.
 pub fn check(
     database: &mut dyn Database,
     proxy: i64,
@@ -76,7 +76,7 @@ pub fn check(
         // `Idle` holds back only the background refreshes of unused OAuth tokens.
         let held_refreshes = if is_declared_copy { RefreshHold::All } else { RefreshHold::Idle };
         refresh_hold::begin(database, held_refreshes)?;
-        has_paused = pause_lines(database)?;
+        has_paused = pause_queues(database)?;
     }
 
     let have_all_confirmed = confirm(database, proxy)?;
@@ -104,7 +104,7 @@ fn lacks_commit(database: &mut dyn Database, proxy: i64, last: &LastCommit, iden
 
 /// Stores the database's new identity, and asks every proxy to [`confirm`] that it has lost no commit.
 fn request_confirmations(database: &mut dyn Database, identity: &str, is_copy: bool) -> Result<()> {
-    // Wait for one confirmation from each proxy. If the database is known to be a copy, or lines are still paused from an
+    // Wait for one confirmation from each proxy. If the database is known to be a copy, or queues are still paused from an
     // earlier restore, require more confirmations than there are proxies, so that only an operator can end the pause.
     database.execute(
         "UPDATE tollgate_identity SET identity = $1, awaited = (SELECT COUNT(*) FROM tollgate_proxies)
@@ -114,10 +114,10 @@ fn request_confirmations(database: &mut dyn Database, identity: &str, is_copy: b
     database.execute("UPDATE tollgate_proxies SET is_awaited = 1", values![])
 }
 
-/// Pauses the lines that have unfinished calls. Returns whether there are any.
+/// Pauses the queues that have unfinished calls. Returns whether there are any.
 ///
-/// `hold` says why a line is paused, and `RESTORED` marks this module's pause. [`confirm`] puts `earlier_hold` back.
-fn pause_lines(database: &mut dyn Database) -> Result<bool> {
+/// `hold` says why a queue is paused, and `RESTORED` marks this module's pause. [`confirm`] puts `earlier_hold` back.
+fn pause_queues(database: &mut dyn Database) -> Result<bool> {
     let hold = "UPDATE tollgate_lines SET earlier_hold = hold, hold = 'RESTORED' WHERE waiting + sending + blocked > 0 RETURNING id";
     Ok(!database.query(hold, values![])?.is_empty())
 }

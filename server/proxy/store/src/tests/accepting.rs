@@ -1,4 +1,4 @@
-//! Tests how the store accepts new calls: their contents, idempotency keys, size limits, and assignment to lines.
+//! Tests how the store accepts new calls: their contents, idempotency keys, size limits, and assignment to queues.
 
 use super::*;
 
@@ -15,7 +15,7 @@ on_both_databases!(
 async fn a_request_is_read_back_as_it_was_accepted(database: &TestDatabase) {
     let store = database.open().await;
     let tricky_text = |field: &str| format!("{field} $1 ?2 VALUES SERIAL_KEY '\"\\ {{NULL,é}}");
-    let labels = LineLabels {
+    let labels = QueueLabels {
         team: tricky_text("team"),
         upstream: tricky_text("upstream"),
         resource: tricky_text("resource"),
@@ -51,8 +51,8 @@ async fn a_request_is_read_back_as_it_was_accepted(database: &TestDatabase) {
         assert_eq!(stored_bodies[0].request, body);
         let record = read_record(&store, id).await;
         assert_eq!(record.head, head);
-        assert_eq!(record.position.line.labels, labels);
-        assert_eq!(record.position.line.demand, tricky_text("demand"));
+        assert_eq!(record.position.queue.labels, labels);
+        assert_eq!(record.position.queue.demand, tricky_text("demand"));
     }
 }
 
@@ -116,31 +116,31 @@ async fn a_waiting_call_reports_how_many_calls_are_ahead_and_which_queue_blocks_
     finish_call(&store, oldest, State::Succeeded).await;
     assert_eq!(read_record(&store, chained).await.position.ahead, 1);
 
-    // Another `partition` puts this call in its own line. It still waits, because calls with the same `chain` are sent in order.
+    // Another `partition` puts this call in its own queue. It still waits, because calls with the same `chain` are sent in order.
     let blocked = store.accept(NewCall { partition: 1, chain: Some(1), ..new_call() }).await;
     let Ok(Acceptance::Stored(id, position)) = blocked else { panic!("not stored: {blocked:?}") };
     for position in [*position, read_record(&store, id).await.position] {
         assert_eq!(position.ahead, 0);
-        assert_eq!(position.blocker.unwrap().id, line_of(&store, chained).await.id);
+        assert_eq!(position.blocker.unwrap().id, queue_of(&store, chained).await.id);
     }
 }
 
 async fn calls_share_an_overflow_queue_once_there_are_too_many_queues(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Each `partition` gets its own line, up to 64 non-empty lines and 256 lines in total for the same labels. Each round submits calls
-    // in 70 new partitions, and then cancels them. The overflow line counts too, so the fourth round gets
-    // 256 - 3 * 64 - 1 = 63 lines.
-    for (round, expected_new_lines) in (0..).zip([64, 64, 64, 63, 0]) {
+    // Each `partition` gets its own queue, up to 64 non-empty queues and 256 queues in total for the same labels. Each round submits calls
+    // in 70 new partitions, and then cancels them. The overflow queue counts too, so the fourth round gets
+    // 256 - 3 * 64 - 1 = 63 queues.
+    for (round, expected_new_queues) in (0..).zip([64, 64, 64, 63, 0]) {
         let ids = accept_all(
             &store,
             (0..70).map(|partition| NewCall { partition: 70 * round + partition, ..new_call() }),
         )
         .await;
         let records = store.records(ids.clone()).await.unwrap();
-        let outside_overflow_line = records.iter().filter(|record| !record.position.line.is_overflow_line);
-        assert_eq!(outside_overflow_line.count(), expected_new_lines);
+        let outside_overflow_queue = records.iter().filter(|record| !record.position.queue.is_overflow_queue);
+        assert_eq!(outside_overflow_queue.count(), expected_new_queues);
         cancel(&store, ids).await.unwrap();
     }
-    assert_eq!(store.lines().await.unwrap().len(), 256);
+    assert_eq!(store.queues().await.unwrap().len(), 256);
 }

@@ -24,7 +24,7 @@ async fn only_one_attempt_of_a_call_begins_in_a_transaction(database: &TestDatab
     // Only the first attempt of `contested` and the attempt of `other` begin.
     let begun = in_one_transaction(&store, join_all(attempts.iter_mut().map(Attempt::begin))).await;
     assert_eq!(begun, [Ok(false), Ok(true), Ok(false), Ok(true)]);
-    assert_eq!(line_of(&store, other).await.counts[State::Sending], 2);
+    assert_eq!(queue_of(&store, other).await.counts[State::Sending], 2);
 }
 
 /// SQLite allows only one proxy, so there the race is between two of its tasks.
@@ -39,10 +39,10 @@ async fn only_one_attempt_of_a_call_begins_when_proxies_race(database: &TestData
         let (first_began, second_began) = join(first_attempt.begin(), second_attempt.begin()).await;
         assert_ne!(first_began.unwrap(), second_began.unwrap());
     }
-    let lines = first.lines().await.unwrap();
-    let line = &lines[0];
-    assert_eq!(line.counts[State::Waiting], 20);
-    assert_eq!(line.counts[State::Sending], 20);
+    let queues = first.queues().await.unwrap();
+    let queue = &queues[0];
+    assert_eq!(queue.counts[State::Waiting], 20);
+    assert_eq!(queue.counts[State::Sending], 20);
 }
 
 async fn a_task_whose_commit_has_failed_cannot_undo_the_attempt_of_another(database: &TestDatabase) {

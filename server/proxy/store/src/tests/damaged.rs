@@ -73,15 +73,15 @@ async fn a_damaged_pause_blocks_neither_later_pauses_nor_other_teams(database: &
 
     store.pause(select_team("support")).await.unwrap();
     let [support, billing] = accept_each(&store, ["support", "billing"].map(new_call_for_team)).await;
-    assert_eq!(line_of(&store, support).await.hold, "PAUSED");
-    assert_eq!(line_of(&store, billing).await.hold, "");
+    assert_eq!(queue_of(&store, support).await.hold, "PAUSED");
+    assert_eq!(queue_of(&store, billing).await.hold, "");
 }
 
 async fn a_call_uses_its_own_token_if_the_replacement_token_is_damaged(database: &TestDatabase) {
     let store = database.open().await;
     let id = accept(&store, NewCall { token: Some("own".to_owned()), ..new_call() }).await;
 
-    // Give the line an unreadable token that is meant to replace the token of call 1.
+    // Give the queue an unreadable token that is meant to replace the token of call 1.
     execute_sql(
         &store,
         "UPDATE tollgate_lines SET token = (SELECT head FROM tollgate_requests), token_until = 1",
@@ -97,7 +97,7 @@ async fn an_unreadable_error_message_of_a_queue_is_shown_as_damaged(database: &T
 
     // The encrypted description of the problem, `detail`, stays empty.
     execute_sql(&store, "UPDATE tollgate_lines SET problem = 'UNREACHABLE'").await;
-    assert!(line_of(&store, id).await.detail.contains("damaged"));
+    assert!(queue_of(&store, id).await.detail.contains("damaged"));
 }
 
 async fn damaged_secrets_are_an_error_for_their_tenant_only(database: &TestDatabase) {

@@ -15,7 +15,7 @@ pub fn new_call() -> NewCall {
 }
 
 pub fn new_call_for_team(team: &str) -> NewCall {
-    NewCall { labels: LineLabels { team: team.to_owned(), ..LineLabels::default() }, ..new_call() }
+    NewCall { labels: QueueLabels { team: team.to_owned(), ..QueueLabels::default() }, ..new_call() }
 }
 
 pub fn with_idempotency_key(key: &str, call: NewCall) -> NewCall {
@@ -23,7 +23,7 @@ pub fn with_idempotency_key(key: &str, call: NewCall) -> NewCall {
 }
 
 pub fn all_calls() -> Filter {
-    Filter { lines: Arc::new(|_| true), states: State::ALL.to_vec(), since: None }
+    Filter { queues: Arc::new(|_| true), states: State::ALL.to_vec(), since: None }
 }
 
 pub async fn accept(store: &Store, call: NewCall) -> CallId {
@@ -51,7 +51,7 @@ pub async fn cancel(store: &Store, ids: Vec<CallId>) -> Result<u64> {
 }
 
 /// The argument for `Store::retry` and `Store::resume` that replaces no access token.
-pub fn keep_tokens<T>(_line: &T) -> Option<String> {
+pub fn keep_tokens<T>(_queue: &T) -> Option<String> {
     None
 }
 
@@ -94,19 +94,19 @@ pub async fn state_of(store: &Store, id: CallId) -> State {
     read_record(store, id).await.state
 }
 
-/// The line that the call belongs to.
-pub async fn line_of(store: &Store, id: CallId) -> Line {
-    read_record(store, id).await.position.line
+/// The queue that the call belongs to.
+pub async fn queue_of(store: &Store, id: CallId) -> CallQueue {
+    read_record(store, id).await.position.queue
 }
 
-/// Claims all lines that are due.
-pub async fn claim_due_lines(store: &Store) -> Vec<LineId> {
-    store.claim(usize::MAX, |_| true).await.unwrap().iter().map(|line| line.id).collect()
+/// Claims all queues that are due.
+pub async fn claim_due_queues(store: &Store) -> Vec<QueueId> {
+    store.claim(usize::MAX, |_| true).await.unwrap().iter().map(|queue| queue.id).collect()
 }
 
-/// The first `max` due calls of a line. `None` if this proxy does not own the line, or an operator must resume it.
-pub async fn due_calls(store: &Store, line: LineId, max: usize) -> Option<Vec<CallId>> {
-    store.ready(line, max).await.unwrap().map(|calls| calls.iter().map(|call| call.id).collect())
+/// The first `max` due calls of a queue. `None` if this proxy does not own the queue, or an operator must resume it.
+pub async fn due_calls(store: &Store, queue: QueueId, max: usize) -> Option<Vec<CallId>> {
+    store.ready(queue, max).await.unwrap().map(|calls| calls.iter().map(|call| call.id).collect())
 }
 
 pub async fn execute_sql(store: &Store, sql: &'static str) {

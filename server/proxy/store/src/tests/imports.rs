@@ -19,10 +19,10 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// A call for one row of an import, with this idempotency key.
 fn import_row(key: &str, resource: &str) -> NewCall {
-    let labels = LineLabels {
+    let labels = QueueLabels {
         consumer: "import/rows".to_owned(),
         resource: resource.to_owned(),
-        ..LineLabels::default()
+        ..QueueLabels::default()
     };
     with_idempotency_key(key, NewCall { labels, ..new_call() })
 }
@@ -79,7 +79,7 @@ async fn an_import_keeps_its_results_while_it_runs_and_its_keys_for_thirty_days_
 
     // After that, only keys are left. A failed row keeps no key, so that a rerun sends it again.
     advance_and_erase(database, &store, 29 * DAY).await;
-    assert!(store.lines().await.unwrap().is_empty());
+    assert!(store.queues().await.unwrap().is_empty());
     assert_eq!(retained(&store, import_row("bad", "resource-a")).await, Retained::Nothing);
     let repeat = store.accept(import_row("done", "resource-a")).await.unwrap();
     assert!(
@@ -144,8 +144,8 @@ async fn a_correction_replaces_the_call_with_the_same_idempotency_key_only_if_th
     };
 
     // The first call replaces the failed call.
-    assert_eq!(position.line.counts[State::Failed], 0);
-    assert_eq!(position.line.counts[State::Waiting], 1);
+    assert_eq!(position.queue.counts[State::Failed], 0);
+    assert_eq!(position.queue.counts[State::Waiting], 1);
 
     // The second call is an exact repeat of the first.
     assert_eq!(repeat.id, *new);

@@ -34,13 +34,13 @@ mod damaged;
 mod database;
 mod fixtures;
 mod imports;
-mod lines;
 mod model;
 mod on_postgres;
 mod opening;
 mod operator_commands;
 mod overtaking;
 mod queries;
+mod queues;
 mod recovery;
 mod relocation;
 

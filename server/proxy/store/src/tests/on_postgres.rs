@@ -16,13 +16,13 @@ async fn start_two_proxies_with_calls(database: &TestDatabase) -> ([Store; 2], V
     let mut paused_call = new_call();
     paused_call.labels.consumer = "paused".to_owned();
     let ids = accept_all(&second, [new_call(), paused_call]).await;
-    first.hold(line_of(&first, ids[1]).await.id, "PAUSED").await.unwrap();
+    first.hold(queue_of(&first, ids[1]).await.id, "PAUSED").await.unwrap();
     ([first, second], ids)
 }
 
 /// Why the queue of each call is paused. An empty string means that it is not paused.
 async fn pause_reasons(store: &Store, ids: &[CallId]) -> Vec<String> {
-    join_all(ids.iter().map(|id| async { line_of(store, *id).await.hold })).await
+    join_all(ids.iter().map(|id| async { queue_of(store, *id).await.hold })).await
 }
 
 #[tokio::test]

@@ -87,8 +87,8 @@ async fn a_restored_copy_sends_nothing_until_it_is_resumed(database: &TestDataba
     simulate_restore(database);
 
     let store = database.open().await;
-    assert_eq!(line_of(&store, waiting).await.hold, "RESTORED");
-    assert_eq!(claim_due_lines(&store).await, []);
+    assert_eq!(queue_of(&store, waiting).await.hold, "RESTORED");
+    assert_eq!(claim_due_queues(&store).await, []);
     assert!(!load_attempt(&store, waiting).await.begin().await.unwrap());
 
     // The original database may have sent the cancelled call, so its key stays in use.
@@ -110,7 +110,7 @@ async fn a_store_that_starts_paused_does_not_pause_again_when_it_reconnects(data
     database.crash(store);
 
     let store = database.open_with(Settings { starts_paused: true, ..database.settings() }).await.unwrap();
-    assert_eq!(line_of(&store, id).await.hold, "RESTORED");
+    assert_eq!(queue_of(&store, id).await.hold, "RESTORED");
     store.resume(Selector::default(), keep_tokens).await.unwrap();
 
     // Force a reconnect by failing a commit. The call can still be sent afterwards.
@@ -131,7 +131,7 @@ async fn overwriting_the_sqlite_file_with_an_old_copy_pauses_the_stored_calls() 
         fs::write(path, bytes).unwrap();
     }
 
-    assert_eq!(line_of(&database.open().await, id).await.hold, "RESTORED");
+    assert_eq!(queue_of(&database.open().await, id).await.hold, "RESTORED");
 }
 
 /// The store ignores errors in these queries, so no other test would notice a wrong query.

@@ -1,4 +1,4 @@
-//! Tests an operator's commands on stored calls and their lines: retry, cancel, pause and resume.
+//! Tests an operator's commands on stored calls and their queues: retry, cancel, pause and resume.
 
 use super::*;
 
@@ -32,9 +32,9 @@ async fn a_call_whose_id_is_given_twice_is_cancelled_or_retried_once(database: &
     let store = database.open().await;
     let id = accept_all(&store, [new_call(), new_call()]).await[0];
     assert_eq!(cancel(&store, vec![id, id]).await, Ok(1));
-    assert_eq!(line_of(&store, id).await.counts[State::Waiting], 1);
+    assert_eq!(queue_of(&store, id).await.counts[State::Waiting], 1);
     assert_eq!(store.retry(vec![id, id], keep_tokens).await, Ok(1));
-    assert_eq!(line_of(&store, id).await.counts[State::Waiting], 2);
+    assert_eq!(queue_of(&store, id).await.counts[State::Waiting], 2);
 }
 
 async fn a_retried_ordered_write_is_queued_directly_behind_the_current_write(database: &TestDatabase) {
@@ -60,22 +60,22 @@ async fn a_pause_also_applies_to_matching_queues_that_are_created_later(database
     // A new `partition` creates a new queue for the paused team.
     let later = accept(&store, NewCall { partition: 1, ..new_call_for_team("sales") }).await;
 
-    assert_eq!(line_of(&store, later).await.hold, "PAUSED");
-    assert_eq!(claim_due_lines(&store).await, [line_of(&store, support).await.id]);
+    assert_eq!(queue_of(&store, later).await.hold, "PAUSED");
+    assert_eq!(claim_due_queues(&store).await, [queue_of(&store, support).await.id]);
 }
 
 async fn resuming_a_failing_queue_ends_the_retry_delays_of_its_calls(database: &TestDatabase) {
     let store = database.open().await;
     let id = accept(&store, new_call()).await;
-    let line = claim_due_lines(&store).await[0];
+    let queue = claim_due_queues(&store).await[0];
     begin_attempt(&store, id).await.put_back(SECOND).await.unwrap();
     let pause =
         Pause { problem: "CREDENTIAL_REJECTED", detail: String::new(), lasts: SECOND, next_permit_in: None };
-    store.release(line, Some(pause)).await.unwrap();
+    store.release(queue, Some(pause)).await.unwrap();
 
     assert_eq!(store.resume(Selector::default(), keep_tokens).await, Ok(1));
-    assert_eq!(claim_due_lines(&store).await, [line]);
-    assert_eq!(due_calls(&store, line, LARGE_PAGE).await, Some(vec![id]));
+    assert_eq!(claim_due_queues(&store).await, [queue]);
+    assert_eq!(due_calls(&store, queue, LARGE_PAGE).await, Some(vec![id]));
 }
 
 async fn a_new_queue_follows_the_last_pause_or_resume_that_matches_it(database: &TestDatabase) {
@@ -83,15 +83,15 @@ async fn a_new_queue_follows_the_last_pause_or_resume_that_matches_it(database: 
     let select_consumer =
         |consumer: &str| Selector { consumer: Some(consumer.to_owned()), ..Selector::default() };
 
-    // Accepts a call. Each new pair of a consumer and a resource creates a line.
+    // Accepts a call. Each new pair of a consumer and a resource creates a queue.
     let starts_paused = async |consumer: &str, resource: &str| {
-        let labels = LineLabels {
+        let labels = QueueLabels {
             consumer: consumer.to_owned(),
             resource: resource.to_owned(),
-            ..LineLabels::default()
+            ..QueueLabels::default()
         };
         let id = accept(&store, NewCall { labels, ..new_call() }).await;
-        !line_of(&store, id).await.hold.is_empty()
+        !queue_of(&store, id).await.hold.is_empty()
     };
 
     // Pause all imports except one.
@@ -147,11 +147,11 @@ async fn a_queue_whose_calls_are_all_blocked_names_the_queue_that_blocks_it(data
     // Store two ordered writes (same `chain`) in separate queues (different `partition`).
     let ids =
         accept_all(&store, [0, 1].map(|partition| NewCall { partition, chain: Some(1), ..new_call() })).await;
-    let first = line_of(&store, ids[0]).await.id;
-    let second = line_of(&store, ids[1]).await.id;
-    let lines = store.lines().await.unwrap();
+    let first = queue_of(&store, ids[0]).await.id;
+    let second = queue_of(&store, ids[1]).await.id;
+    let queues = store.queues().await.unwrap();
     let blocked_and_blocker: Vec<_> =
-        lines.iter().filter_map(|line| Some((line.id, line.blocker?))).collect();
+        queues.iter().filter_map(|queue| Some((queue.id, queue.blocker?))).collect();
     assert_eq!(blocked_and_blocker, [(second, first)]);
 }
 
@@ -161,7 +161,7 @@ async fn only_an_administrator_ends_an_administrators_pause(database: &TestDatab
     accept(&store, new_call_for_team("sales")).await;
     assert_eq!(store.pause(as_administrator()).await, Ok(1));
 
-    // A worker's own pause does not replace the administrator's, and its resume frees no later line either.
+    // A worker's own pause does not replace the administrator's, and its resume frees no later queue either.
     assert_eq!(store.pause(select_team("sales")).await, Ok(0));
     assert_eq!(store.resume(Selector::default(), keep_tokens).await, Ok(0));
     accept(&store, NewCall { partition: 1, ..new_call_for_team("sales") }).await;

@@ -23,10 +23,10 @@ async fn fail_and_allow_overtaking(store: &Store, id: CallId) -> bool {
     begin_attempt(store, id).await.step_aside(&outcome, b"denied", needs_repeatable).await.unwrap()
 }
 
-/// The states of the calls. Also checks that the counts of their line agree with them.
+/// The states of the calls. Also checks that the counts of their queue agree with them.
 async fn checked_states(store: &Store, ids: &[CallId]) -> Vec<State> {
     let states = join_all(ids.iter().map(|id| state_of(store, *id))).await;
-    let counts = line_of(store, ids[0]).await.counts;
+    let counts = queue_of(store, ids[0]).await.counts;
     for state in State::ALL {
         let calls = states.iter().filter(|other| **other == state).count();
         assert_eq!(counts[state], calls as i64, "{state:?}");
@@ -94,7 +94,7 @@ async fn a_failing_write_is_not_overtaken_by_an_unrepeatable_write_or_from_anoth
     attempt.put_back(Duration::ZERO).await.unwrap();
     finish_call(&store, ids[0], State::Succeeded).await;
 
-    // The third call cannot overtake, because it belongs to another team and so to another line.
+    // The third call cannot overtake, because it belongs to another team and so to another queue.
     assert!(!fail_and_allow_overtaking(&store, ids[1]).await);
 }
 

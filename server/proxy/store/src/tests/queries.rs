@@ -51,8 +51,8 @@ async fn a_scan_filters_calls_by_team_state_and_time_of_acceptance(database: &Te
     }
     finish_call(&store, unknown, State::Unknown).await;
 
-    let lines = Arc::new(|labels: &LineLabels| labels.team == "sales");
-    let filter = Filter { lines, states: vec![State::Waiting, State::Failed], since: Some(store.now()) };
+    let queues = Arc::new(|labels: &QueueLabels| labels.team == "sales");
+    let filter = Filter { queues, states: vec![State::Waiting, State::Failed], since: Some(store.now()) };
     for (page, expected) in
         [(Page::Oldest(LARGE_PAGE), [failed, waiting]), (Page::Newest(LARGE_PAGE), [waiting, failed])]
     {
@@ -77,22 +77,22 @@ async fn a_scan_crosses_a_long_gap_of_erased_calls(database: &TestDatabase) {
 async fn the_newest_dead_letters_are_listed_for_each_queue_and_state(database: &TestDatabase) {
     let store = database.open().await;
 
-    // Calls of different partitions get different lines.
+    // Calls of different partitions get different queues.
     let calls = [0, 0, 0, 0, 1, 2].map(|partition| NewCall { partition, ..new_call() });
-    let [unknown, old_failed, new_failed, succeeded, in_second_line, in_third_line] =
+    let [unknown, old_failed, new_failed, succeeded, in_second_queue, in_third_queue] =
         accept_each(&store, calls).await;
     finish_call(&store, unknown, State::Unknown).await;
     finish_call(&store, old_failed, State::Failed).await;
     finish_call(&store, new_failed, State::Failed).await;
     finish_call(&store, succeeded, State::Succeeded).await;
-    finish_call(&store, in_second_line, State::Failed).await;
-    finish_call(&store, in_third_line, State::Failed).await;
+    finish_call(&store, in_second_queue, State::Failed).await;
+    finish_call(&store, in_third_queue, State::Failed).await;
 
-    let lines = vec![line_of(&store, unknown).await.id, line_of(&store, in_second_line).await.id];
+    let queues = vec![queue_of(&store, unknown).await.id, queue_of(&store, in_second_queue).await.id];
     let max_per_state = 1;
-    let found = store.dead_letters(lines, max_per_state).await.unwrap();
+    let found = store.dead_letters(queues, max_per_state).await.unwrap();
     let found_ids: Vec<_> = found.iter().map(|record| record.id).collect();
-    assert_eq!(found_ids, [new_failed, unknown, in_second_line]);
+    assert_eq!(found_ids, [new_failed, unknown, in_second_queue]);
 }
 
 async fn a_record_from_before_a_retry_does_not_get_the_new_response_body(database: &TestDatabase) {

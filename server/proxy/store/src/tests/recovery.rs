@@ -14,7 +14,7 @@ async fn after_a_crash_only_calls_that_are_safe_to_repeat_are_requeued(database:
     let store = database.open().await;
     let [unrepeatable, repeatable, unsent] =
         accept_each(&store, [new_call(), NewCall { is_repeatable: true, ..new_call() }, new_call()]).await;
-    let line = claim_due_lines(&store).await[0];
+    let queue = claim_due_queues(&store).await[0];
     begin_attempt(&store, unrepeatable).await;
     begin_attempt(&store, repeatable).await;
     database.crash(store);
@@ -23,8 +23,8 @@ async fn after_a_crash_only_calls_that_are_safe_to_repeat_are_requeued(database:
     let unrepeatable = read_record(&store, unrepeatable).await;
     assert_eq!(unrepeatable.state, State::Unknown);
     assert_eq!(unrepeatable.outcome.unwrap().reason, "OUTCOME_UNKNOWN");
-    assert_eq!(claim_due_lines(&store).await, [line]);
-    assert_eq!(due_calls(&store, line, LARGE_PAGE).await.unwrap(), [repeatable, unsent]);
+    assert_eq!(claim_due_queues(&store).await, [queue]);
+    assert_eq!(due_calls(&store, queue, LARGE_PAGE).await.unwrap(), [repeatable, unsent]);
 }
 
 async fn a_late_result_replaces_an_unknown_outcome_unless_the_call_was_retried(database: &TestDatabase) {
@@ -52,7 +52,7 @@ async fn a_running_proxy_keeps_its_calls_when_another_starts_under_its_name(data
     match database.open_with(database.settings()).await {
         Ok(second) => {
             assert!(database.location.is_shared(), "two proxies have opened one SQLite file");
-            assert!(claim_due_lines(&second).await.is_empty(), "the second proxy has found calls to send");
+            assert!(claim_due_queues(&second).await.is_empty(), "the second proxy has found calls to send");
         }
         Err(error) => {
             assert!(!database.location.is_shared(), "PostgreSQL has refused the second proxy: {error}");
@@ -97,5 +97,5 @@ async fn expired_calls_are_erased_in_bounded_steps(database: &TestDatabase) {
     assert_eq!(store.erase_expired().await, Ok(false));
     let bytes_max = 1;
     assert_eq!(store.bodies(&[first], bytes_max).await, Ok(vec![Bodies::default()]), "the bodies are gone");
-    assert!(store.lines().await.unwrap().is_empty());
+    assert!(store.queues().await.unwrap().is_empty());
 }

@@ -122,6 +122,6 @@ mod on_postgres {
             move_store_with_options(&sqlite, &postgres, accepts_copy).await,
             Ok(Relocation::Moved { calls: 1, may_be_copy: true })
         );
-        assert_eq!(line_of(&postgres.open().await, id).await.hold, "RESTORED");
+        assert_eq!(queue_of(&postgres.open().await, id).await.hold, "RESTORED");
     }
 }

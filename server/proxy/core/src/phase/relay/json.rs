@@ -17,7 +17,7 @@ const PAGE_FIELDS: &str = "next prev previous first last nextpage previouspage p
 const LINK_FIELDS: &str = "link href url uri";
 
 /// A longer JSON string is not buffered, and is treated as neither a field name nor a link.
-const HELD_BYTES_MAX: usize = 16 << 10;
+const WITHHELD_BYTES_MAX: usize = 16 << 10;
 
 /// The search for a link to rewrite in a buffered response gives up after this many decoded bytes.
 const SEARCHED_BYTES_MAX: usize = 256 << 20;
@@ -44,7 +44,7 @@ impl Rewriter {
     /// Rewrites the links in a small, decoded body. Returns `None` if there is no link to rewrite.
     pub fn whole(links: Links, plain: &[u8]) -> Option<Vec<u8>> {
         let mut scanner = LinkScanner::new(links);
-        let rewritten = [scanner.feed(plain), scanner.take_held_bytes()].concat();
+        let rewritten = [scanner.feed(plain), scanner.take_withheld_bytes()].concat();
         scanner.has_changed.then_some(rewritten)
     }
 
@@ -75,7 +75,7 @@ impl Rewriter {
     pub fn finish(&mut self) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         self.decoder.finish()?;
-        self.encoder.feed(&self.scanner.take_held_bytes(), &mut out)?;
+        self.encoder.feed(&self.scanner.take_withheld_bytes(), &mut out)?;
         self.encoder.finish(&mut out)?;
         Ok(out)
     }
@@ -88,7 +88,7 @@ struct LinkScanner {
     /// The JSON string that is being read or was read last, with its quotes. Empty if it is too long.
     string: Vec<u8>,
     /// The current string may be a link, so it is withheld from the output until it ends.
-    is_held: bool,
+    is_withheld: bool,
     /// Whether the JSON field whose value comes next is expected to hold a link, and of which kind.
     field: Field,
     /// Records which of the open JSON objects and arrays are the value of a pagination field, such as `next`. Each nesting level
@@ -122,7 +122,7 @@ impl LinkScanner {
             links,
             position: Position::OutsideString,
             string: Vec::new(),
-            is_held: false,
+            is_withheld: false,
             field: Field::Other,
             pagination_stack: 0,
             has_changed: false,
@@ -150,7 +150,7 @@ impl LinkScanner {
     /// Handles an opening quote. Withholds the string from the output if its field may hold a link.
     fn begin_string(&mut self, out: &mut Vec<u8>) {
         let is_inside_pagination_field = self.pagination_stack & 1 == 1;
-        self.is_held = match self.field {
+        self.is_withheld = match self.field {
             Field::Page | Field::Named => true,
             Field::Link => is_inside_pagination_field,
             Field::Other => false,
@@ -158,7 +158,7 @@ impl LinkScanner {
         self.position = Position::InString;
         self.string.clear();
         self.string.push(b'"');
-        if !self.is_held {
+        if !self.is_withheld {
             out.push(b'"');
         }
     }
@@ -195,9 +195,9 @@ impl LinkScanner {
             b'\\' => self.position = Position::AfterBackslash,
             b'"' => {
                 self.position = Position::OutsideString;
-                if self.is_held {
-                    self.is_held = false;
-                    self.output_held_string(out);
+                if self.is_withheld {
+                    self.is_withheld = false;
+                    self.output_withheld_string(out);
                 }
             }
             _ => {}
@@ -206,7 +206,7 @@ impl LinkScanner {
     }
 
     /// Outputs the complete string that was withheld, rewritten if it is a link to the vendor.
-    fn output_held_string(&mut self, out: &mut Vec<u8>) {
+    fn output_withheld_string(&mut self, out: &mut Vec<u8>) {
         let link = serde_json::from_slice::<String>(&self.string).ok();
         let link_to_proxy = link.and_then(|link| self.links.absolute(&link));
         let rewritten = link_to_proxy.and_then(|link| serde_json::to_vec(&link).ok());
@@ -218,23 +218,23 @@ impl LinkScanner {
     fn append(&mut self, part: &[u8], out: &mut Vec<u8>) {
         // A buffered string has at least its opening quote.
         let is_buffering = !self.string.is_empty();
-        if is_buffering && self.string.len() + part.len() <= HELD_BYTES_MAX {
+        if is_buffering && self.string.len() + part.len() <= WITHHELD_BYTES_MAX {
             self.string.extend(part);
         } else {
-            out.extend(self.take_held_bytes());
+            out.extend(self.take_withheld_bytes());
             self.string.clear();
         }
-        if !self.is_held {
+        if !self.is_withheld {
             out.extend(part);
         }
     }
 
     /// Returns the bytes that are still withheld from the output.
-    fn take_held_bytes(&mut self) -> Vec<u8> {
-        if !self.is_held {
+    fn take_withheld_bytes(&mut self) -> Vec<u8> {
+        if !self.is_withheld {
             return Vec::new();
         }
-        self.is_held = false;
+        self.is_withheld = false;
         self.string.clone()
     }
 }

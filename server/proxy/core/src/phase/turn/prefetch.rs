@@ -16,7 +16,7 @@ const ROOM_MIN: i64 = 1_000;
 
 /// How long the proxy keeps prefetched permits. If the cluster pauses the resource, the proxy may keep sending calls for up to
 /// this long.
-const HOLD: Duration = Duration::from_millis(100);
+const CHUNK_LIFETIME: Duration = Duration::from_millis(100);
 
 /// Takes a share of a prefetched permit, if the call may use one.
 pub async fn take(call: &mut Call) -> Option<Box<Ticket>> {
@@ -53,7 +53,7 @@ pub fn start(call: &Call, permit: &Permit) {
             preliminary_request(call)
                 .endpoint("")
                 .deadline(DECISION_TIME)
-                .prefetch(PrefetchBounds::default().hold(HOLD))
+                .prefetch(PrefetchBounds::default().hold(CHUNK_LIFETIME))
                 .ok()
         };
         call.instance.prefetch_pool.start_if_frequent(&call.params.labels, prefetch);

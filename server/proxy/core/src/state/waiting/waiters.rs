@@ -45,7 +45,7 @@ struct QueueKey {
     resource: Arc<str>,
     labels: Labels,
     /// The call's endpoint, if the vendor has rate-limited that endpoint.
-    held_endpoint: Option<String>,
+    limited_endpoint: Option<String>,
 }
 
 /// A guard that counts a call as waiting in the metrics until it is dropped.
@@ -80,16 +80,16 @@ impl Waiters {
         WaitingGuard { arrival, waiters: self }
     }
 
-    /// Counts a call as being in the cluster's queue, until the returned guard is dropped. `held_endpoint` is the call's endpoint
+    /// Counts a call as being in the cluster's queue, until the returned guard is dropped. `limited_endpoint` is the call's endpoint
     /// if the vendor has rate-limited that endpoint.
     pub fn enter_queue(
         &self,
         resource: &Arc<str>,
         labels: &Labels,
-        held_endpoint: Option<&str>,
+        limited_endpoint: Option<&str>,
     ) -> QueueGuard<'_> {
-        let held_endpoint = held_endpoint.map(str::to_owned);
-        let key = QueueKey { resource: resource.clone(), labels: labels.clone(), held_endpoint };
+        let limited_endpoint = limited_endpoint.map(str::to_owned);
+        let key = QueueKey { resource: resource.clone(), labels: labels.clone(), limited_endpoint };
         let mut state = self.0.lock();
         let count = state.queued_by_key.entry(key.clone()).or_default();
         *count += 1;

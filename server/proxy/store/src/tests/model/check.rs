@@ -1,18 +1,18 @@
-//! Compares the store's contents with the in-memory model (`expected.rs`). After each random step, the calls and lines of
-//! both are reduced to `CallView` and `LineView` values, which must be equal.
+//! Compares the store's contents with the in-memory model (`expected.rs`). After each random step, the calls and queues of
+//! both are reduced to `CallView` and `QueueView` values, which must be equal.
 
 use std::collections::BTreeMap;
 
 use super::{
     expected::Call,
     harness::{Harness, Proxy},
-    steps::LineKey,
+    steps::QueueKey,
 };
 use crate::tests::*;
 
 #[derive(Debug, PartialEq)]
 struct CallView {
-    line: LineKey,
+    queue: QueueKey,
     state: State,
     tries: u32,
     accepted_at: Millis,
@@ -23,7 +23,7 @@ struct CallView {
 }
 
 #[derive(Debug, PartialEq)]
-struct LineView {
+struct QueueView {
     counts: Counts,
     oldest_open_at: Option<Millis>,
     is_paused: bool,
@@ -36,11 +36,11 @@ impl Harness<'_> {
         let Some(Proxy { store, .. }) = self.proxies.values().next() else { return };
         self.check_calls(store).await;
         self.check_totals(store).await;
-        let lines = store.lines().await.unwrap();
-        self.check_lines(&lines);
+        let queues = store.queues().await.unwrap();
+        self.check_queues(&queues);
         for proxy in self.proxies.values() {
-            for line in &lines {
-                self.check_ready_calls(proxy, line).await;
+            for queue in &queues {
+                self.check_ready_calls(proxy, queue).await;
             }
         }
     }
@@ -56,40 +56,44 @@ impl Harness<'_> {
         }
     }
 
-    fn check_lines(&self, lines: &[Line]) {
+    fn check_queues(&self, queues: &[CallQueue]) {
         let mut stored = BTreeMap::new();
-        for line in lines {
-            let view = LineView {
-                counts: line.counts,
-                oldest_open_at: line.oldest_accepted_at,
-                is_paused: !line.hold.is_empty(),
-                has_problem: !line.problem.is_empty(),
+        for queue in queues {
+            let view = QueueView {
+                counts: queue.counts,
+                oldest_open_at: queue.oldest_accepted_at,
+                is_paused: !queue.hold.is_empty(),
+                has_problem: !queue.problem.is_empty(),
             };
-            stored.insert(LineKey::from_line(line), view);
+            stored.insert(QueueKey::from_queue(queue), view);
         }
 
         let mut expected = BTreeMap::new();
-        for (key, line) in &self.model.lines {
-            let calls: Vec<_> = self.model.calls.values().filter(|call| call.request.line == *key).collect();
+        for (key, queue) in &self.model.queues {
+            let calls: Vec<_> = self.model.calls.values().filter(|call| call.request.queue == *key).collect();
             let mut counts = Counts::default();
             for call in &calls {
                 counts[call.state] += 1;
             }
             let oldest_open_at =
                 calls.iter().filter(|call| call.state.is_open()).map(|call| call.accepted_at).min();
-            let view =
-                LineView { counts, oldest_open_at, is_paused: line.is_paused, has_problem: line.has_problem };
+            let view = QueueView {
+                counts,
+                oldest_open_at,
+                is_paused: queue.is_paused,
+                has_problem: queue.has_problem,
+            };
             expected.insert(*key, view);
         }
         assert_eq!(stored, expected);
     }
 
-    /// Only the owner of a line gets its calls, and it gets the due calls in the order of their acceptance.
-    async fn check_ready_calls(&self, proxy: &Proxy, line: &Line) {
-        let key = LineKey::from_line(line);
+    /// Only the owner of a queue gets its calls, and it gets the due calls in the order of their acceptance.
+    async fn check_ready_calls(&self, proxy: &Proxy, queue: &CallQueue) {
+        let key = QueueKey::from_queue(queue);
         let may_send =
-            self.model.lines[&key].owner == Some(proxy.incarnation) && !self.model.lines[&key].is_paused;
-        let stored = due_calls(&proxy.store, line.id, self.ids.len()).await;
+            self.model.queues[&key].owner == Some(proxy.incarnation) && !self.model.queues[&key].is_paused;
+        let stored = due_calls(&proxy.store, queue.id, self.ids.len()).await;
         let stored = stored.map(|ids| ids.into_iter().map(|id| self.number_of(id)).collect());
         let expected = may_send.then(|| self.model.due_calls(key, self.model.now));
         assert_eq!(stored, expected, "ready in {key:?}");
@@ -125,7 +129,7 @@ impl Harness<'_> {
 impl CallView {
     fn stored(record: &Record) -> CallView {
         CallView {
-            line: LineKey::from_line(&record.position.line),
+            queue: QueueKey::from_queue(&record.position.queue),
             state: record.state,
             tries: record.tries,
             accepted_at: record.accepted_at,
@@ -138,7 +142,7 @@ impl CallView {
 
     fn expected(call: &Call) -> CallView {
         CallView {
-            line: call.request.line,
+            queue: call.request.queue,
             state: call.state,
             tries: call.tries,
             accepted_at: call.accepted_at,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::steps::{LineKey, Request};
+use super::steps::{QueueKey, Request};
 use crate::tests::*;
 
 /// The bounds on unfinished calls are low enough to be reached.
@@ -23,7 +23,7 @@ pub struct Model {
     pub now: Millis,
     /// The calls that have not been erased.
     pub calls: BTreeMap<usize, Call>,
-    pub lines: BTreeMap<LineKey, LineState>,
+    pub queues: BTreeMap<QueueKey, QueueState>,
     paused_teams: BTreeMap<String, bool>,
     pub tasks: Vec<Task>,
     next_call_number: usize,
@@ -56,12 +56,12 @@ pub struct StoredResult {
 }
 
 #[derive(Default)]
-pub struct LineState {
-    /// The incarnation of the proxy that has claimed the line.
+pub struct QueueState {
+    /// The incarnation of the proxy that has claimed the queue.
     pub owner: Option<usize>,
-    /// An operator has paused the line.
+    /// An operator has paused the queue.
     pub is_paused: bool,
-    /// A proxy has met a problem, and has stopped the line until `paused_until`.
+    /// A proxy has met a problem, and has stopped the queue until `paused_until`.
     pub has_problem: bool,
     pub paused_until: Millis,
 }
@@ -87,9 +87,9 @@ pub enum AcceptResult {
 /// Calls and their attempts.
 impl Model {
     pub fn accept(&mut self, request: Request) -> AcceptResult {
-        let team = request.line.team;
+        let team = request.queue.team;
         let has_same_key = |call: &Call| {
-            request.key.is_some() && call.request.key == request.key && call.request.line.team == team
+            request.key.is_some() && call.request.key == request.key && call.request.queue.team == team
         };
         if let Some((&number, earlier)) = self.calls.iter().find(|(_, call)| has_same_key(call)) {
             let is_repeat = earlier.request.body == request.body;
@@ -98,12 +98,12 @@ impl Model {
         if self.count_unfinished_calls(|_| true) >= CALLS_MAX {
             return AcceptResult::Full(CapacityLimit::Calls(CALLS_MAX));
         }
-        if self.count_unfinished_calls(|line| line.team == team) >= TEAM_CALLS_MAX {
+        if self.count_unfinished_calls(|queue| queue.team == team) >= TEAM_CALLS_MAX {
             return AcceptResult::Full(CapacityLimit::TeamCalls(TEAM_CALLS_MAX));
         }
 
         let is_paused = self.paused_teams.get(team) == Some(&true);
-        self.lines.entry(request.line).or_insert(LineState { is_paused, ..LineState::default() });
+        self.queues.entry(request.queue).or_insert(QueueState { is_paused, ..QueueState::default() });
         let number = self.next_call_number;
         let first_version = 0;
         self.calls.insert(number, Call::new(request, self.now, first_version));
@@ -122,7 +122,7 @@ impl Model {
     pub fn begin(&mut self, task_number: usize, tries: u32) -> bool {
         let task = &mut self.tasks[task_number];
         let Some(call) = self.calls.get_mut(&task.call) else { return false };
-        task.is_begun = call.is_waiting_for(task) && !self.lines[&call.request.line].is_paused;
+        task.is_begun = call.is_waiting_for(task) && !self.queues[&call.request.queue].is_paused;
         if task.is_begun {
             call.state = State::Sending;
             call.version += 1;
@@ -166,7 +166,7 @@ impl Model {
     /// Applies the rules that hold after every operation.
     pub fn restore_invariants(&mut self) {
         self.unblock_chain_heads();
-        self.clean_up_lines();
+        self.clean_up_queues();
     }
 
     /// Only the first call of a chain may be waiting or sending. If a chain has no such call, unblock its oldest call. A call
@@ -185,13 +185,13 @@ impl Model {
         }
     }
 
-    /// A line without unfinished calls has no problem, and a line without calls is deleted.
-    fn clean_up_lines(&mut self) {
-        self.lines.retain(|key, line| {
-            let calls = || self.calls.values().filter(|call| call.request.line == *key);
+    /// A queue without unfinished calls has no problem, and a queue without calls is deleted.
+    fn clean_up_queues(&mut self) {
+        self.queues.retain(|key, queue| {
+            let calls = || self.calls.values().filter(|call| call.request.queue == *key);
             if !calls().any(|call| call.state.is_open()) {
-                line.has_problem = false;
-                line.paused_until = 0;
+                queue.has_problem = false;
+                queue.paused_until = 0;
             }
             calls().next().is_some()
         });
@@ -201,9 +201,9 @@ impl Model {
         self.calls.get(&number).map(|call| call.state)
     }
 
-    /// The number of unfinished calls in the selected lines.
-    pub fn count_unfinished_calls(&self, is_selected: impl Fn(LineKey) -> bool) -> u64 {
-        self.calls.values().filter(|call| call.state.is_open() && is_selected(call.request.line)).count()
+    /// The number of unfinished calls in the selected queues.
+    pub fn count_unfinished_calls(&self, is_selected: impl Fn(QueueKey) -> bool) -> u64 {
+        self.calls.values().filter(|call| call.state.is_open() && is_selected(call.request.queue)).count()
             as u64
     }
 }
@@ -234,10 +234,10 @@ impl Model {
 
     pub fn pause(&mut self, team: &str) -> u64 {
         self.paused_teams.insert(team.to_owned(), true);
-        let paused = self.count_unfinished_calls(|key| key.team == team && !self.lines[&key].is_paused);
-        for (key, line) in &mut self.lines {
+        let paused = self.count_unfinished_calls(|key| key.team == team && !self.queues[&key].is_paused);
+        for (key, queue) in &mut self.queues {
             if key.team == team {
-                line.is_paused = true;
+                queue.is_paused = true;
             }
         }
         paused
@@ -246,15 +246,15 @@ impl Model {
     pub fn resume(&mut self, team: &str) -> u64 {
         self.paused_teams.insert(team.to_owned(), false);
         let resumed = self.count_unfinished_calls(|key| {
-            key.team == team && (self.lines[&key].is_paused || self.lines[&key].has_problem)
+            key.team == team && (self.queues[&key].is_paused || self.queues[&key].has_problem)
         });
-        for (key, line) in self.lines.iter_mut().filter(|(key, _)| key.team == team) {
-            line.is_paused = false;
-            line.paused_until = 0;
-            // Resuming a line with a problem also ends the retry delays of its calls.
-            let calls = self.calls.values_mut().filter(|call| call.request.line == *key);
+        for (key, queue) in self.queues.iter_mut().filter(|(key, _)| key.team == team) {
+            queue.is_paused = false;
+            queue.paused_until = 0;
+            // Resuming a queue with a problem also ends the retry delays of its calls.
+            let calls = self.calls.values_mut().filter(|call| call.request.queue == *key);
             for call in calls {
-                if line.has_problem && call.state == State::Waiting {
+                if queue.has_problem && call.state == State::Waiting {
                     call.due_at = 0;
                 }
             }
@@ -263,34 +263,34 @@ impl Model {
     }
 }
 
-/// Lines and callbacks.
+/// Queues and callbacks.
 impl Model {
-    /// The waiting calls of a line that are due at `time`, in their order.
-    pub fn due_calls(&self, line: LineKey, time: Millis) -> Vec<usize> {
+    /// The waiting calls of a queue that are due at `time`, in their order.
+    pub fn due_calls(&self, queue: QueueKey, time: Millis) -> Vec<usize> {
         let is_due =
-            |call: &Call| call.request.line == line && call.state == State::Waiting && call.due_at <= time;
+            |call: &Call| call.request.queue == queue && call.state == State::Waiting && call.due_at <= time;
         self.calls.iter().filter(|(_, call)| is_due(call)).map(|(number, _)| *number).collect()
     }
 
-    /// The lines that are open to a claim by `incarnation`, and have a call that is due at `time`.
-    pub fn claimable(&self, incarnation: usize, time: Millis) -> Vec<LineKey> {
-        let is_free = |line: &LineState| {
-            line.owner.is_none_or(|owner| owner == incarnation)
-                && !line.is_paused
-                && line.paused_until <= self.now
+    /// The queues that are open to a claim by `incarnation`, and have a call that is due at `time`.
+    pub fn claimable(&self, incarnation: usize, time: Millis) -> Vec<QueueKey> {
+        let is_free = |queue: &QueueState| {
+            queue.owner.is_none_or(|owner| owner == incarnation)
+                && !queue.is_paused
+                && queue.paused_until <= self.now
         };
-        let free = self.lines.iter().filter(|(_, line)| is_free(line)).map(|(key, _)| *key);
+        let free = self.queues.iter().filter(|(_, queue)| is_free(queue)).map(|(key, _)| *key);
         free.filter(|key| !self.due_calls(*key, time).is_empty()).collect()
     }
 
-    pub fn release(&mut self, key: LineKey, incarnation: usize, pause: Option<Duration>) {
-        let Some(line) = self.lines.get_mut(&key).filter(|line| line.owner == Some(incarnation)) else {
+    pub fn release(&mut self, key: QueueKey, incarnation: usize, pause: Option<Duration>) {
+        let Some(queue) = self.queues.get_mut(&key).filter(|queue| queue.owner == Some(incarnation)) else {
             return;
         };
-        line.owner = None;
+        queue.owner = None;
         if let Some(pause) = pause {
-            line.has_problem = true;
-            line.paused_until = self.now + millis(pause);
+            queue.has_problem = true;
+            queue.paused_until = self.now + millis(pause);
         }
     }
 
@@ -355,12 +355,12 @@ impl Model {
         self.recover();
     }
 
-    /// Frees the lines of dead proxies, and requeues or ends their calls in flight.
+    /// Frees the queues of dead proxies, and requeues or ends their calls in flight.
     fn recover(&mut self) {
         let is_dead = |incarnation: usize| !self.heartbeat_by_incarnation.contains_key(&incarnation);
-        for line in self.lines.values_mut() {
-            if line.owner.is_some_and(is_dead) {
-                line.owner = None;
+        for queue in self.queues.values_mut() {
+            if queue.owner.is_some_and(is_dead) {
+                queue.owner = None;
             }
         }
         for call in self.calls.values_mut() {

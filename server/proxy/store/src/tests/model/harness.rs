@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     expected::{AcceptResult, CALLS_MAX, Model, TEAM_CALLS_MAX},
-    steps::{LineKey, Operation, RECEIVER, RandomIndex, Request, Step, TEAMS},
+    steps::{Operation, QueueKey, RECEIVER, RandomIndex, Request, Step, TEAMS},
 };
 use crate::tests::*;
 
@@ -81,8 +81,8 @@ impl Harness<'_> {
         let store = self.proxies[&0].store.clone();
         // Sending a call may unblock the next ordered write, so allow one round for each call.
         for _ in 0..self.ids.len() {
-            for line in claim_due_lines(&store).await {
-                for id in due_calls(&store, line, self.ids.len()).await.unwrap() {
+            for queue in claim_due_queues(&store).await {
+                for id in due_calls(&store, queue, self.ids.len()).await.unwrap() {
                     assert!(!self.possibly_sent_writes.contains_key(&id), "a write was handed out again");
                     finish_call(&store, id, State::Succeeded).await;
                 }
@@ -116,7 +116,7 @@ impl Harness<'_> {
             Operation::PutBack(task, delay) => self.put_back(task, delay).await,
             Operation::Finish(task, state) => self.finish(task, state).await,
             Operation::Claim => self.claim(&proxy).await,
-            Operation::Release(line, pause) => self.release(&proxy, line, pause).await,
+            Operation::Release(queue, pause) => self.release(&proxy, queue, pause).await,
             Operation::Retry(calls) => self.retry(store, calls).await,
             Operation::Cancel(calls) => self.cancel(store, calls).await,
             Operation::Pause(team) => {
@@ -223,7 +223,7 @@ impl Harness<'_> {
             let answer = match acceptance.unwrap() {
                 Acceptance::Stored(id, position) => {
                     assert!(self.ids.last() < Some(&id), "ids sort in the order of acceptance");
-                    assert_eq!(LineKey::from_line(&position.line), request.line);
+                    assert_eq!(QueueKey::from_queue(&position.queue), request.queue);
                     self.ids.push(id);
                     AcceptResult::Stored(self.number_of(id))
                 }
@@ -315,18 +315,18 @@ impl Harness<'_> {
     }
 }
 
-/// Lines, callbacks, and operator commands.
+/// Queues, callbacks, and operator commands.
 impl Harness<'_> {
-    /// The store must claim every line that has a due call. It may also claim a line whose calls are not due yet.
+    /// The store must claim every queue that has a due call. It may also claim a queue whose calls are not due yet.
     async fn claim(&mut self, Proxy { store, incarnation }: &Proxy) {
         let claimed: Vec<_> =
-            store.claim(usize::MAX, |_| true).await.unwrap().iter().map(LineKey::from_line).collect();
+            store.claim(usize::MAX, |_| true).await.unwrap().iter().map(QueueKey::from_queue).collect();
         let required = self.model.claimable(*incarnation, self.model.now);
         let allowed = self.model.claimable(*incarnation, Millis::MAX);
-        assert!(required.iter().all(|line| claimed.contains(line)), "claimed {claimed:?} of {required:?}");
-        for line in claimed {
-            assert!(allowed.contains(&line), "claimed {line:?}");
-            self.model.lines.get_mut(&line).unwrap().owner = Some(*incarnation);
+        assert!(required.iter().all(|queue| claimed.contains(queue)), "claimed {claimed:?} of {required:?}");
+        for queue in claimed {
+            assert!(allowed.contains(&queue), "claimed {queue:?}");
+            self.model.queues.get_mut(&queue).unwrap().owner = Some(*incarnation);
         }
     }
 
@@ -336,11 +336,12 @@ impl Harness<'_> {
         pick: RandomIndex,
         lasts: Option<Duration>,
     ) {
-        let mut lines = store.lines().await.unwrap();
-        lines.sort_by_key(LineKey::from_line);
-        let is_owned =
-            |index: usize| self.model.lines[&LineKey::from_line(&lines[index])].owner == Some(*incarnation);
-        let Some(line) = pick.choose_preferring(lines.len(), is_owned).map(|index| &lines[index]) else {
+        let mut queues = store.queues().await.unwrap();
+        queues.sort_by_key(QueueKey::from_queue);
+        let is_owned = |index: usize| {
+            self.model.queues[&QueueKey::from_queue(&queues[index])].owner == Some(*incarnation)
+        };
+        let Some(queue) = pick.choose_preferring(queues.len(), is_owned).map(|index| &queues[index]) else {
             return;
         };
         let pause = lasts.map(|lasts| Pause {
@@ -349,8 +350,8 @@ impl Harness<'_> {
             lasts,
             next_permit_in: None,
         });
-        if self.commit(store, store.release(line.id, pause)).await.is_some() {
-            self.model.release(LineKey::from_line(line), *incarnation, lasts);
+        if self.commit(store, store.release(queue.id, pause)).await.is_some() {
+            self.model.release(QueueKey::from_queue(queue), *incarnation, lasts);
         }
     }
 

@@ -31,13 +31,13 @@ pub enum Operation {
     PutBack(RandomIndex, Duration),
     /// Ends a task's call in this state.
     Finish(RandomIndex, State),
-    /// Makes the proxy the owner of all lines that are free and due.
+    /// Makes the proxy the owner of all queues that are free and due.
     Claim,
-    /// Releases a line, which may then pause for a problem.
+    /// Releases a queue, which may then pause for a problem.
     Release(RandomIndex, Option<Duration>),
     Retry(Vec<RandomIndex>),
     Cancel(Vec<RandomIndex>),
-    /// Pauses this team's lines.
+    /// Pauses this team's queues.
     Pause(&'static str),
     Resume(&'static str),
     /// Reserves the due callbacks for this long.
@@ -56,7 +56,7 @@ pub enum Operation {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
-    pub line: LineKey,
+    pub queue: QueueKey,
     /// Calls with the same chain must be sent in order.
     pub chain: Option<i64>,
     /// The idempotency key.
@@ -66,14 +66,14 @@ pub struct Request {
     pub has_callback: bool,
 }
 
-/// Identifies a line. Each team has one line per partition.
+/// Identifies a queue. Each team has one queue per partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LineKey {
+pub struct QueueKey {
     pub team: &'static str,
     pub partition: i64,
 }
 
-/// A random number below 100. It chooses among the calls, tasks, lines or callbacks that exist when the step runs.
+/// A random number below 100. It chooses among the calls, tasks, queues or callbacks that exist when the step runs.
 #[derive(Clone, Copy, Debug)]
 pub struct RandomIndex(usize);
 
@@ -94,14 +94,14 @@ impl RandomIndex {
 impl Request {
     pub fn to_call(self) -> NewCall {
         let call = NewCall {
-            partition: self.line.partition,
-            // A stored line does not show its partition. Put it into the free text `demand`, where `LineKey::from_line` finds it.
-            demand: self.line.partition.to_string(),
+            partition: self.queue.partition,
+            // A stored queue does not show its partition. Put it into the free text `demand`, where `QueueKey::from_queue` finds it.
+            demand: self.queue.partition.to_string(),
             chain: self.chain,
             body: vec![self.body].into(),
             is_repeatable: self.is_repeatable,
             callback_server: self.has_callback.then(|| RECEIVER.to_owned()),
-            ..new_call_for_team(self.line.team)
+            ..new_call_for_team(self.queue.team)
         };
         match self.key {
             Some(key) => with_idempotency_key(&key.to_string(), call),
@@ -110,10 +110,10 @@ impl Request {
     }
 }
 
-impl LineKey {
-    pub fn from_line(line: &Line) -> LineKey {
-        let team = TEAMS.into_iter().find(|team| *team == line.labels.team).unwrap();
-        LineKey { team, partition: line.demand.parse().unwrap() }
+impl QueueKey {
+    pub fn from_queue(queue: &CallQueue) -> QueueKey {
+        let team = TEAMS.into_iter().find(|team| *team == queue.labels.team).unwrap();
+        QueueKey { team, partition: queue.demand.parse().unwrap() }
     }
 }
 
@@ -135,7 +135,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
         4 => (pick(), duration()).prop_map(|(task, delay)| Operation::PutBack(task, delay)),
         8 => (pick(), ending).prop_map(|(task, state)| Operation::Finish(task, state)),
         4 => Just(Operation::Claim),
-        3 => (pick(), option::of(duration())).prop_map(|(line, pause)| Operation::Release(line, pause)),
+        3 => (pick(), option::of(duration())).prop_map(|(queue, pause)| Operation::Release(queue, pause)),
         4 => vec(pick(), 1..3).prop_map(Operation::Retry),
         3 => vec(pick(), 1..3).prop_map(Operation::Cancel),
         1 => select(&TEAMS[..]).prop_map(Operation::Pause),
@@ -151,15 +151,15 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 }
 
 fn any_request() -> impl Strategy<Value = Request> {
-    let line = (select(&TEAMS[..]), 0..2_i64).prop_map(|(team, partition)| LineKey { team, partition });
+    let queue = (select(&TEAMS[..]), 0..2_i64).prop_map(|(team, partition)| QueueKey { team, partition });
     let chain = option::of(1..3_i64);
     let key = option::of(0..2_u8);
     let body = 0..2_u8;
     let is_repeatable = prop::bool::weighted(0.3);
     let has_callback = any::<bool>();
-    (line, chain, key, body, is_repeatable, has_callback).prop_map(
-        |(line, chain, key, body, is_repeatable, has_callback)| Request {
-            line,
+    (queue, chain, key, body, is_repeatable, has_callback).prop_map(
+        |(queue, chain, key, body, is_repeatable, has_callback)| Request {
+            queue,
             chain,
             key,
             body,

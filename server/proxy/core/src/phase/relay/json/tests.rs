@@ -65,13 +65,13 @@ async fn pagination_links_are_rewritten_for_any_chunk_size() {
 
 #[test]
 fn a_url_longer_than_the_link_buffer_is_not_rewritten() {
-    let page = format!(r#"{{"next": "https://api.example.com/{}"}}"#, "x".repeat(2 * HELD_BYTES_MAX));
+    let page = format!(r#"{{"next": "https://api.example.com/{}"}}"#, "x".repeat(2 * WITHHELD_BYTES_MAX));
     assert_eq!(rewrite_in_chunks(Coding::Identity, page.as_bytes(), 1_000), page.as_bytes());
 }
 
 #[test]
 fn a_link_is_not_rewritten_under_an_overlong_field_name_that_merely_starts_with_next() {
-    let page = format!(r#"{{"next{}": "https://api.example.com/"}}"#, "x".repeat(2 * HELD_BYTES_MAX));
+    let page = format!(r#"{{"next{}": "https://api.example.com/"}}"#, "x".repeat(2 * WITHHELD_BYTES_MAX));
     let mut scanner = LinkScanner::new(links());
     let (start, rest) = page.as_bytes().split_at(r#"{"next"#.len());
     assert!([scanner.feed(start), scanner.feed(rest)].concat() == page.as_bytes());

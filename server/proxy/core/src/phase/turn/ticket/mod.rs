@@ -39,7 +39,7 @@ pub struct Ticket {
     counts_llm_tokens: bool,
     /// The name of the vendor credential that the permit was granted for.
     pub key: String,
-    permit: HeldPermit,
+    permit: TicketPermit,
     /// The vendor may still be working on the request, so its concurrency slots must stay occupied. False without slots.
     is_unanswered: bool,
     /// An upper bound on the time from the grant until the request reached the vendor, if known.
@@ -55,7 +55,7 @@ pub struct Ticket {
 }
 
 #[allow(clippy::large_enum_variant, reason = "the ticket is boxed already")]
-enum HeldPermit {
+enum TicketPermit {
     /// The call's own permit, which the ticket must release.
     Own(Permit),
     /// One call's share of a permit that was acquired in advance. It needs no release.
@@ -64,18 +64,18 @@ enum HeldPermit {
     Gone,
 }
 
-impl HeldPermit {
+impl TicketPermit {
     fn own(&self) -> Option<&Permit> {
         match self {
-            HeldPermit::Own(permit) => Some(permit),
-            HeldPermit::Share(_) | HeldPermit::Gone => None,
+            TicketPermit::Own(permit) => Some(permit),
+            TicketPermit::Share(_) | TicketPermit::Gone => None,
         }
     }
 
     /// Takes the call's own permit out. A share stays in place.
     fn take_own(&mut self) -> Option<Permit> {
-        match mem::replace(self, HeldPermit::Gone) {
-            HeldPermit::Own(permit) => Some(permit),
+        match mem::replace(self, TicketPermit::Gone) {
+            TicketPermit::Own(permit) => Some(permit),
             other => {
                 *self = other;
                 None
@@ -84,22 +84,22 @@ impl HeldPermit {
     }
 
     fn is_share(&self) -> bool {
-        matches!(self, HeldPermit::Share(_))
+        matches!(self, TicketPermit::Share(_))
     }
 }
 
 impl Ticket {
     pub(super) fn with_own_permit(call: &mut Call, permit: Permit) -> Box<Ticket> {
         call.summary.record_grant(permit.id(), permit.usage());
-        Ticket::new(call, permit.id().to_owned(), permit.key().to_owned(), HeldPermit::Own(permit))
+        Ticket::new(call, permit.id().to_owned(), permit.key().to_owned(), TicketPermit::Own(permit))
     }
 
     pub(super) fn with_share(call: &mut Call, share: Prefetched) -> Box<Ticket> {
         call.summary.record_grant(share.permit_id(), share.usage());
-        Ticket::new(call, share.permit_id().to_owned(), share.key().to_owned(), HeldPermit::Share(share))
+        Ticket::new(call, share.permit_id().to_owned(), share.key().to_owned(), TicketPermit::Share(share))
     }
 
-    fn new(call: &Call, permit_id: String, key: String, permit: HeldPermit) -> Box<Ticket> {
+    fn new(call: &Call, permit_id: String, key: String, permit: TicketPermit) -> Box<Ticket> {
         // A preset that the resource's definition names takes precedence over the call's preset.
         let preset_name = match &call.params.preset {
             Some(preset) if call.params.definition.vendor().is_none() => preset.vendor.clone(),
@@ -128,9 +128,9 @@ impl Ticket {
     /// Whether the permit is still fresh enough to send the call.
     pub fn is_usable(&self) -> bool {
         match &self.permit {
-            HeldPermit::Own(permit) => permit.is_usable(),
-            HeldPermit::Share(share) => share.ensure_usable().is_ok(),
-            HeldPermit::Gone => false,
+            TicketPermit::Own(permit) => permit.is_usable(),
+            TicketPermit::Share(share) => share.ensure_usable().is_ok(),
+            TicketPermit::Gone => false,
         }
     }
 

@@ -1,11 +1,11 @@
-//! Reads lines, and assigns each line to one proxy at a time.
+//! Reads queues, and assigns each queue to one proxy at a time.
 //!
-//! A proxy *claims* a line, sends the calls that are *due* (not waiting for a retry delay), and then *releases* the line.
+//! A proxy *claims* a queue, sends the calls that are *due* (not waiting for a retry delay), and then *releases* the queue.
 //!
 //! In the SQL:
 //!
-//! * `owner = 0` means unclaimed, and an empty `hold` or `problem` means that the line has none.
-//! * `turn_at` is when the line's next permit is expected.
+//! * `owner = 0` means unclaimed, and an empty `hold` or `problem` means that the queue has none.
+//! * `turn_at` is when the queue's next permit is expected.
 //! * Calls with the same `chain` must be sent in order. `chain = 0` means unordered.
 //! * Queries say `state BETWEEN {waiting} AND {waiting}` instead of `state = {waiting}`, so that PostgreSQL uses the index on `(line, state, seq)`.
 
@@ -15,7 +15,7 @@ use std::{
 };
 
 use crate::{
-    CallId, Counts, Line, LineId, LineLabels, Millis, Result, Shared, State, Store,
+    CallId, CallQueue, Counts, Millis, QueueId, QueueLabels, Result, Shared, State, Store,
     call_row::Due,
     change::Change,
     cipher::Part,
@@ -23,16 +23,16 @@ use crate::{
     sql::{Database, Row, non_zero, values},
 };
 
-/// A line's pace (finished calls per second) is only reported once it has been measured for this long.
+/// A queue's pace (finished calls per second) is only reported once it has been measured for this long.
 const PACE_KNOWN_AFTER: Millis = 3_000;
 
-/// How many waiting calls are read to find out when a released line is due.
+/// How many waiting calls are read to find out when a released queue is due.
 const DUE_SCAN_MAX: i64 = 1_000;
 
-/// The `due_at` of a line without waiting calls.
+/// The `due_at` of a queue without waiting calls.
 const NEVER_DUE: Millis = i64::MAX;
 
-macro_rules! select_lines {
+macro_rules! select_queues {
     ($rest:literal) => {
         concat!(
             "SELECT id, team, upstream, resource, consumer, priority, demand, waiting, sending, blocked, succeeded, cancelled,
@@ -68,7 +68,7 @@ pub struct ReadyCall {
     pub batch: Option<i64>,
 }
 
-/// Why, and for how long, no proxy should send the calls of a line.
+/// Why, and for how long, no proxy should send the calls of a queue.
 #[derive(Clone, Debug)]
 pub struct Pause {
     /// A code for the cause, such as `CREDENTIAL_REJECTED`.
@@ -82,11 +82,11 @@ pub struct Pause {
 }
 
 impl Store {
-    /// All lines, each with the time at which its oldest unfinished call was accepted.
-    pub async fn lines(&self) -> Result<Vec<Line>> {
+    /// All queues, each with the time at which its oldest unfinished call was accepted.
+    pub async fn queues(&self) -> Result<Vec<CallQueue>> {
         // Select two extra columns. The first is the acceptance time of the oldest unfinished call. The second is set only if all
-        // unfinished calls are blocked: the line of the write that the first of them waits for.
-        let all = select_lines!(
+        // unfinished calls are blocked: the queue of the write that the first of them waits for.
+        let all = select_queues!(
             ", (SELECT MIN(accepted_at) FROM tollgate_calls WHERE seq IN (
                 (SELECT seq FROM tollgate_calls WHERE line = id AND state BETWEEN {waiting} AND {waiting} ORDER BY state, seq LIMIT 1),
                 (SELECT seq FROM tollgate_calls WHERE line = id AND state BETWEEN {sending} AND {sending} ORDER BY state, seq LIMIT 1),
@@ -97,30 +97,30 @@ impl Store {
             FROM tollgate_lines"
         );
         let read = move |database: &mut dyn Database, shared: &Shared| {
-            let mut lines = Vec::new();
+            let mut queues = Vec::new();
             for mut row in database.query(all, values![])? {
-                let mut line = read_line(&mut row, shared);
-                line.oldest_accepted_at = non_zero(row.integer());
-                line.blocker = non_zero(row.integer());
-                lines.push(line);
+                let mut queue = read_queue(&mut row, shared);
+                queue.oldest_accepted_at = non_zero(row.integer());
+                queue.blocker = non_zero(row.integer());
+                queues.push(queue);
             }
-            Ok(lines)
+            Ok(queues)
         };
         self.reader.read(read).await
     }
 
-    /// Claims up to `max` lines that have a call that is due, starting with those that have waited longest. `is_wanted` selects
-    /// the lines that this proxy can serve.
-    pub async fn claim(&self, max: usize, is_wanted: impl Fn(&Line) -> bool) -> Result<Vec<Line>> {
-        let due = select_lines!(
+    /// Claims up to `max` queues that have a call that is due, starting with those that have waited longest. `is_wanted` selects
+    /// the queues that this proxy can serve.
+    pub async fn claim(&self, max: usize, is_wanted: impl Fn(&CallQueue) -> bool) -> Result<Vec<CallQueue>> {
+        let due = select_queues!(
             "FROM tollgate_lines WHERE owner IN (0, $2) AND waiting > 0 AND hold = '' AND due_at <= $1 AND paused_until <= $1
                 ORDER BY due_at"
         );
         let read = move |database: &mut dyn Database, shared: &Shared| {
             let rows = database.query(due, values![shared.now(), shared.proxy])?;
-            Ok(rows.into_iter().map(|mut row| read_line(&mut row, shared)).collect::<Vec<_>>())
+            Ok(rows.into_iter().map(|mut row| read_queue(&mut row, shared)).collect::<Vec<_>>())
         };
-        // Look for lines with a read, so that an idle proxy needs no write transaction.
+        // Look for queues with a read, so that an idle proxy needs no write transaction.
         let wanted: Vec<_> = self.reader.read(read).await?.into_iter().filter(is_wanted).take(max).collect();
         if wanted.is_empty() {
             return Ok(wanted);
@@ -128,11 +128,11 @@ impl Store {
         self.writer.write(move |change| claim(change, wanted)).await
     }
 
-    /// The first `max` calls of a line that are due. `None` if this proxy has lost the line, or the line has a hold.
-    pub async fn ready(&self, line: LineId, max: usize) -> Result<Option<Vec<ReadyCall>>> {
+    /// The first `max` calls of a queue that are due. `None` if this proxy has lost the queue, or the queue has a hold.
+    pub async fn ready(&self, queue: QueueId, max: usize) -> Result<Option<Vec<ReadyCall>>> {
         let read = move |database: &mut dyn Database, shared: &Shared| {
             let owned = "SELECT id FROM tollgate_lines WHERE id = $1 AND owner = $2 AND hold = ''";
-            if database.query(owned, values![line, shared.proxy])?.is_empty() {
+            if database.query(owned, values![queue, shared.proxy])?.is_empty() {
                 return Ok(None);
             }
             // With `state = {waiting}`, PostgreSQL may follow the primary key, past all calls that have finished.
@@ -140,17 +140,17 @@ impl Store {
                 select_ready!(
                     "WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND due_at <= $2 ORDER BY state, seq LIMIT $3"
                 ),
-                values![line, shared.now(), max as i64],
+                values![queue, shared.now(), max as i64],
             )?;
             Ok(Some(rows.into_iter().map(read_ready).collect()))
         };
         self.reader.read(read).await
     }
 
-    /// Returns up to `max` due calls, newest first, going backwards from a `fraction` of the line: 0.0 is its oldest
+    /// Returns up to `max` due calls, newest first, going backwards from a `fraction` of the queue: 0.0 is its oldest
     /// waiting call, and 1.0 its newest. The proxy uses this to probe a failing vendor with calls from different parts of the
-    /// line.
-    pub async fn ready_before(&self, line: LineId, fraction: f64, max: usize) -> Result<Vec<ReadyCall>> {
+    /// queue.
+    pub async fn ready_before(&self, queue: QueueId, fraction: f64, max: usize) -> Result<Vec<ReadyCall>> {
         let select_ends =
             "SELECT (SELECT seq FROM tollgate_calls WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} ORDER BY state, seq LIMIT 1),
             (SELECT seq FROM tollgate_calls WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} ORDER BY state DESC, seq DESC LIMIT 1)";
@@ -158,21 +158,21 @@ impl Store {
             "WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} AND due_at <= $2 AND seq <= $3 ORDER BY state DESC, seq DESC LIMIT $4"
         );
         let read = move |database: &mut dyn Database, shared: &Shared| {
-            let mut ends = database.query_one(select_ends, values![line])?;
+            let mut ends = database.query_one(select_ends, values![queue])?;
             let oldest_seq = ends.integer();
             let newest_seq = ends.integer();
             let start_seq = oldest_seq + ((newest_seq - oldest_seq) as f64 * fraction).round() as i64;
-            let rows = database.query(select_calls, values![line, shared.now(), start_seq, max as i64])?;
+            let rows = database.query(select_calls, values![queue, shared.now(), start_seq, max as i64])?;
             Ok(rows.into_iter().map(read_ready).collect())
         };
         self.reader.read(read).await
     }
 
-    /// The first `max` unfinished calls of a line. The blocked calls come last.
-    pub async fn open_calls(&self, line: LineId, max: usize) -> Result<Vec<(CallId, State)>> {
+    /// The first `max` unfinished calls of a queue. The blocked calls come last.
+    pub async fn open_calls(&self, queue: QueueId, max: usize) -> Result<Vec<(CallId, State)>> {
         let select = "SELECT seq, nonce, state FROM tollgate_calls WHERE line = $1 AND state BETWEEN {waiting} AND {blocked} ORDER BY state, seq LIMIT $2";
         let rows =
-            self.reader.read(move |database, _| database.query(select, values![line, max as i64])).await?;
+            self.reader.read(move |database, _| database.query(select, values![queue, max as i64])).await?;
         let mut calls = Vec::new();
         for mut row in rows {
             let id = CallId::read(&mut row);
@@ -181,69 +181,69 @@ impl Store {
         Ok(calls)
     }
 
-    /// Gives up a line. Any proxy can claim it when its next call is due and the `pause` is over. Calls in flight stay this proxy's.
-    pub async fn release(&self, line: LineId, pause: Option<Pause>) -> Result<()> {
-        self.writer.write(move |change| release(change, line, pause)).await
+    /// Gives up a queue. Any proxy can claim it when its next call is due and the `pause` is over. Calls in flight stay this proxy's.
+    pub async fn release(&self, queue: QueueId, pause: Option<Pause>) -> Result<()> {
+        self.writer.write(move |change| release(change, queue, pause)).await
     }
 
-    /// Stops a line until a person resumes it. `hold` is the code for [`Line::hold`].
-    pub async fn hold(&self, line: LineId, hold: &'static str) -> Result<()> {
+    /// Stops a queue until a person resumes it. `hold` is the code for [`CallQueue::hold`].
+    pub async fn hold(&self, queue: QueueId, hold: &'static str) -> Result<()> {
         let stop = "UPDATE tollgate_lines SET hold = $2 WHERE id = $1 AND hold = '' AND waiting + sending + blocked > 0";
-        self.writer.write(move |change| change.database.execute(stop, values![line, hold])).await
+        self.writer.write(move |change| change.database.execute(stop, values![queue, hold])).await
     }
 
-    /// Records that the calls of a line get through again.
-    pub async fn clear_problem(&self, line: LineId) -> Result<()> {
+    /// Records that the calls of a queue get through again.
+    pub async fn clear_problem(&self, queue: QueueId) -> Result<()> {
         let clear = "UPDATE tollgate_lines SET problem = '', turn_at = 0 WHERE id = $1";
-        self.writer.write(move |change| change.database.execute(clear, values![line])).await
+        self.writer.write(move |change| change.database.execute(clear, values![queue])).await
     }
 }
 
-pub(crate) fn all(database: &mut dyn Database, shared: &Shared) -> Result<Vec<Line>> {
-    let rows = database.query(select_lines!("FROM tollgate_lines"), values![])?;
-    Ok(rows.into_iter().map(|mut row| read_line(&mut row, shared)).collect())
+pub(crate) fn all(database: &mut dyn Database, shared: &Shared) -> Result<Vec<CallQueue>> {
+    let rows = database.query(select_queues!("FROM tollgate_lines"), values![])?;
+    Ok(rows.into_iter().map(|mut row| read_queue(&mut row, shared)).collect())
 }
 
 pub(crate) fn by_id(
     database: &mut dyn Database,
     shared: &Shared,
-    ids: impl Iterator<Item = LineId>,
-) -> Result<BTreeMap<LineId, Line>> {
+    ids: impl Iterator<Item = QueueId>,
+) -> Result<BTreeMap<QueueId, CallQueue>> {
     let parameter_sets = ids.collect::<BTreeSet<_>>().into_iter().map(|id| values![id]).collect();
     let rows = database
-        .look_up(select_lines!("FROM tollgate_lines WHERE id = $1"), parameter_sets)?
+        .look_up(select_queues!("FROM tollgate_lines WHERE id = $1"), parameter_sets)?
         .into_iter()
         .flatten();
-    Ok(rows.map(|mut row| read_line(&mut row, shared)).map(|line| (line.id, line)).collect())
+    Ok(rows.map(|mut row| read_queue(&mut row, shared)).map(|queue| (queue.id, queue)).collect())
 }
 
-/// Makes this proxy the owner of the `wanted` lines, and returns them. Skips lines that another proxy has just claimed or paused.
-fn claim(change: &mut Change<'_>, wanted: Vec<Line>) -> Result<Vec<Line>> {
+/// Makes this proxy the owner of the `wanted` queues, and returns them. Skips queues that another proxy has just claimed or paused.
+fn claim(change: &mut Change<'_>, wanted: Vec<CallQueue>) -> Result<Vec<CallQueue>> {
     let update = "UPDATE tollgate_lines SET owner = $2 WHERE id = $1 AND owner IN (0, $2) AND paused_until <= $3 RETURNING id";
     let parameter_sets =
-        wanted.iter().map(|line| values![line.id, change.shared.proxy, change.now]).collect();
+        wanted.iter().map(|queue| values![queue.id, change.shared.proxy, change.now]).collect();
     let mut claimed = Vec::new();
-    for (line, updated) in wanted.into_iter().zip(change.database.query_each(update, parameter_sets)?) {
+    for (queue, updated) in wanted.into_iter().zip(change.database.query_each(update, parameter_sets)?) {
         if !updated.is_empty() {
-            claimed.push(line);
+            claimed.push(queue);
         }
     }
     Ok(claimed)
 }
 
-fn release(change: &mut Change<'_>, line: LineId, pause: Option<Pause>) -> Result<()> {
+fn release(change: &mut Change<'_>, queue: QueueId, pause: Option<Pause>) -> Result<()> {
     let now = change.now;
     let proxy = change.shared.proxy;
-    let due_at = next_due_at(change, line)?;
+    let due_at = next_due_at(change, queue)?;
 
     if let Some(Pause { problem, detail, lasts, next_permit_in }) = pause {
-        let detail = change.shared.key().seal_value(line, Part::LineDetail, detail);
+        let detail = change.shared.key().seal_value(queue, Part::QueueDetail, detail);
         change.database.execute(
             "UPDATE tollgate_lines SET problem = $3, detail = $4, paused_until = $5, turn_at = $6,
                 problem_since = CASE WHEN problem = $3 THEN problem_since ELSE $7 END
                 WHERE id = $1 AND owner = $2 AND waiting + sending + blocked > 0",
             values![
-                line,
+                queue,
                 proxy,
                 problem,
                 detail,
@@ -254,22 +254,22 @@ fn release(change: &mut Change<'_>, line: LineId, pause: Option<Pause>) -> Resul
         )?;
     }
     let update = "UPDATE tollgate_lines SET owner = 0, due_at = $3 WHERE id = $1 AND owner = $2";
-    change.database.execute(update, values![line, proxy, due_at])
+    change.database.execute(update, values![queue, proxy, due_at])
 }
 
-/// When the line is next worth claiming: when its earliest waiting call is due.
-fn next_due_at(change: &mut Change<'_>, line: LineId) -> Result<Millis> {
+/// When the queue is next worth claiming: when its earliest waiting call is due.
+fn next_due_at(change: &mut Change<'_>, queue: QueueId) -> Result<Millis> {
     let now = change.now;
     let mut row = change.database.query_one(
         "SELECT COUNT(*), MIN(due_at) FROM (SELECT due_at FROM tollgate_calls
             WHERE line = $1 AND state BETWEEN {waiting} AND {waiting} ORDER BY state, seq LIMIT $2) AS calls",
-        values![line, DUE_SCAN_MAX],
+        values![queue, DUE_SCAN_MAX],
     )?;
     let waiting = row.integer();
     let earliest_due_at = row.integer();
     let due_at = match waiting {
         0 => NEVER_DUE,
-        // Treat the line as due now, because the scan was cut off and may have missed a due call.
+        // Treat the queue as due now, because the scan was cut off and may have missed a due call.
         DUE_SCAN_MAX => now,
         _ => earliest_due_at.max(now),
     };
@@ -289,10 +289,10 @@ fn read_ready(mut row: Row) -> ReadyCall {
     }
 }
 
-/// Reads the columns of `select_lines!`.
-fn read_line(row: &mut Row, shared: &Shared) -> Line {
+/// Reads the columns of `select_queues!`.
+fn read_queue(row: &mut Row, shared: &Shared) -> CallQueue {
     let id = row.integer();
-    let labels = LineLabels {
+    let labels = QueueLabels {
         team: row.text(),
         upstream: row.text(),
         resource: row.text(),
@@ -310,7 +310,7 @@ fn read_line(row: &mut Row, shared: &Shared) -> Line {
     let hold = row.text();
     let problem = row.text();
     let detail = row.bytes();
-    Line {
+    CallQueue {
         id,
         labels,
         demand,
@@ -323,9 +323,9 @@ fn read_line(row: &mut Row, shared: &Shared) -> Line {
         problem_since: row.integer(),
         next_permit_at: row.integer(),
         accepted: row.integer(),
-        // This column is `family`, the hash of the labels alone. Only the overflow line has that hash as its id. Calls share
-        // that line once their labels have too many lines.
-        is_overflow_line: row.integer() == id,
+        // This column is `family`, the hash of the labels alone. Only the overflow queue has that hash as its id. Calls share
+        // that queue once their labels have too many queues.
+        is_overflow_queue: row.integer() == id,
         requests: row.integer() as u64,
         paced_for,
         oldest_accepted_at: None,
@@ -333,9 +333,9 @@ fn read_line(row: &mut Row, shared: &Shared) -> Line {
     }
 }
 
-fn open_detail(shared: &Shared, line: LineId, sealed: &[u8]) -> String {
-    shared.key().open_value(line, Part::LineDetail, sealed).unwrap_or_else(|_| {
-        damage::report("problem of a line", line);
+fn open_detail(shared: &Shared, queue: QueueId, sealed: &[u8]) -> String {
+    shared.key().open_value(queue, Part::QueueDetail, sealed).unwrap_or_else(|_| {
+        damage::report("problem of a line", queue);
         "the stored description of the problem is damaged".to_owned()
     })
 }

@@ -1,6 +1,6 @@
-//! The task that sends the calls of one line.
+//! The task that sends the calls of one queue.
 //!
-//! A proxy claims a line in the store, spawns a task for each request, and releases the line when it is idle or must pause.
+//! A proxy claims a queue in the store, spawns a task for each request, and releases the queue when it is idle or must pause.
 //!
 //! A *request* carries one call, or a batch of merged calls.
 
@@ -22,26 +22,29 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tollgate_proxy::Proxy;
 use tollgate_runtime::clock::BootInstant;
-use tollgate_store::{CallId, Line, Pause, ReadyCall};
+use tollgate_store::{CallId, CallQueue, Pause, ReadyCall};
 use tracing::{info, warn};
 
 use crate::{
     Deferred, attempt,
     batch_plan::group_into_requests,
     demand::Demand,
-    history::LineHistory,
+    history::QueueHistory,
     pauses::is_limit,
     progress::Progress,
     replay::Replayer,
     waiting_requests::{WAITING_MAX, WaitingRequests},
 };
 
+/// This module's former path, which users' log filters name.
+const LOG_TARGET: &str = "tollgate_deferred::line";
+
 /// The cap on calls in flight starts at `IN_FLIGHT_INITIAL`, and grows by one with each finished call up to `IN_FLIGHT_MAX`. There
 /// is a cap because a crash leaves the outcome of all calls in flight unknown.
 const IN_FLIGHT_INITIAL: usize = 64;
 const IN_FLIGHT_MAX: usize = 512;
 
-/// A line with a problem tests it with up to this many calls, one after another, and then pauses again.
+/// A queue with a problem tests it with up to this many calls, one after another, and then pauses again.
 const PROBES_MAX: usize = 3;
 
 /// How many calls are read at a time to choose a probe. The call with the fewest attempts is chosen.
@@ -52,19 +55,19 @@ const UNSAFE_PROBE_PENALTY: u64 = 3;
 /// The shortest time between two reads that found no work, however many calls arrive.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often a line with room looks for calls that another proxy has stored.
+/// How often a queue with room looks for calls that another proxy has stored.
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a line without work stays claimed.
+/// How long a queue without work stays claimed.
 const IDLE_FOR: Duration = Duration::from_secs(2);
-/// How long a busy line stays claimed if the proxy has no room for more lines.
+/// How long a busy queue stays claimed if the proxy has no room for more queues.
 const TIME_SLICE: Duration = Duration::from_secs(20);
 
-/// The state of the task that sends one line.
-struct LineSender<'a> {
+/// The state of the task that sends one queue.
+struct QueueSender<'a> {
     proxy: &'a Arc<Proxy>,
     deferred: &'a Arc<Deferred>,
-    line: Line,
+    queue: CallQueue,
     stop: CancellationToken,
     progress: UnboundedSender<(CallId, Progress)>,
     waiting: WaitingRequests,
@@ -74,10 +77,10 @@ struct LineSender<'a> {
     started_calls: HashMap<CallId, CallId>,
     /// The most calls in one request.
     batch_size: usize,
-    /// The calls that have finished since the line was claimed.
+    /// The calls that have finished since the queue was claimed.
     finished_calls: usize,
-    /// The recent successes and failures of the line's calls.
-    history: Arc<Mutex<LineHistory>>,
+    /// The recent successes and failures of the queue's calls.
+    history: Arc<Mutex<QueueHistory>>,
     failed_probes: FailedProbes,
     /// Whether the calls that were started last are probes.
     has_sent_probe: bool,
@@ -85,7 +88,7 @@ struct LineSender<'a> {
     next_poll: Instant,
 }
 
-/// The probes that have failed since the line was claimed, or since a call last got through.
+/// The probes that have failed since the queue was claimed, or since a call last got through.
 #[derive(Default)]
 struct FailedProbes {
     calls: Vec<CallId>,
@@ -94,7 +97,7 @@ struct FailedProbes {
 }
 
 impl FailedProbes {
-    /// Adds a failed probe. Returns `Break` if the line must now pause.
+    /// Adds a failed probe. Returns `Break` if the queue must now pause.
     fn record(&mut self, id: CallId, pause: Pause) -> ControlFlow<Pause> {
         self.calls.push(id);
         if self.calls.len() >= PROBES_MAX {
@@ -105,16 +108,16 @@ impl FailedProbes {
     }
 }
 
-/// Sends a claimed line until it is empty, paused or lost, and then releases it.
-pub async fn send(proxy: Arc<Proxy>, deferred: Arc<Deferred>, line: Line, has_new_calls: Arc<Notify>) {
-    let id = line.id;
+/// Sends a claimed queue until it is empty, paused or lost, and then releases it.
+pub async fn send(proxy: Arc<Proxy>, deferred: Arc<Deferred>, queue: CallQueue, has_new_calls: Arc<Notify>) {
+    let id = queue.id;
     let stop = deferred.stopping.child_token();
     let (progress, messages) = mpsc::unbounded_channel();
-    let mut sender = LineSender {
+    let mut sender = QueueSender {
         proxy: &proxy,
         deferred: &deferred,
-        batch_size: Demand::of_line(&line).batch_size(),
-        line,
+        batch_size: Demand::of_queue(&queue).batch_size(),
+        queue,
         stop: stop.clone(),
         progress,
         waiting: WaitingRequests::default(),
@@ -130,19 +133,20 @@ pub async fn send(proxy: Arc<Proxy>, deferred: Arc<Deferred>, line: Line, has_ne
     // Stop the requests that still wait for a permit. Those in flight finish.
     stop.cancel();
     if let Some(pause) = &pause {
-        warn_of_new_problem(&sender.line, pause);
+        warn_of_new_problem(&sender.queue, pause);
     }
-    // Ignore an error: the line then stays assigned to this proxy, which claims it again.
+    // Ignore an error: the queue then stays assigned to this proxy, which claims it again.
     let _ = deferred.store.release(id, pause).await;
-    deferred.lines.lock().remove(&id);
+    deferred.queues.lock().remove(&id);
     deferred.has_work.notify_one();
 }
 
-/// Logs a pause, unless the line already had that problem or only waits for a limit.
-fn warn_of_new_problem(line: &Line, pause: &Pause) {
-    if pause.problem != line.problem && !is_limit(pause.problem) {
-        let labels = &line.labels;
+/// Logs a pause, unless the queue already had that problem or only waits for a limit.
+fn warn_of_new_problem(queue: &CallQueue, pause: &Pause) {
+    if pause.problem != queue.problem && !is_limit(pause.problem) {
+        let labels = &queue.labels;
         warn!(
+            target: LOG_TARGET,
             resource = labels.resource,
             consumer = labels.consumer,
             problem = pause.detail,
@@ -151,16 +155,16 @@ fn warn_of_new_problem(line: &Line, pause: &Pause) {
     }
 }
 
-impl LineSender<'_> {
-    /// Starts calls and handles their progress until the line must be released. Returns the pause that the line then gets.
+impl QueueSender<'_> {
+    /// Starts calls and handles their progress until the queue must be released. Returns the pause that the queue then gets.
     async fn run(
         &mut self,
         mut messages: mpsc::UnboundedReceiver<(CallId, Progress)>,
         has_new_calls: &Notify,
     ) -> Option<Pause> {
-        // The store forgets the pause of a line that becomes empty. If that has happened, restore the pause from memory.
+        // The store forgets the pause of a queue that becomes empty. If that has happened, restore the pause from memory.
         if let Some(pause) = self.history.lock().remaining_pause(BootInstant::now())
-            && self.line.problem.is_empty()
+            && self.queue.problem.is_empty()
         {
             return Some(pause);
         }
@@ -178,9 +182,9 @@ impl LineSender<'_> {
                 return Some(pause);
             }
 
-            // Release the line if it is idle, or if other lines wait for their turn.
+            // Release the queue if it is idle, or if other queues wait for their turn.
             let must_yield =
-                self.deferred.is_at_line_limit.load(Relaxed) && (is_idle || began.elapsed() > TIME_SLICE);
+                self.deferred.is_at_queue_limit.load(Relaxed) && (is_idle || began.elapsed() > TIME_SLICE);
             if must_yield || last_busy_at.elapsed() > IDLE_FOR {
                 return None;
             }
@@ -199,7 +203,7 @@ impl LineSender<'_> {
         }
     }
 
-    /// Starts as many calls as there is room for. Returns `Break` if the line must be released.
+    /// Starts as many calls as there is room for. Returns `Break` if the queue must be released.
     async fn start_calls(&mut self) -> ControlFlow<()> {
         let now = Instant::now();
         if self.next_poll <= now {
@@ -214,9 +218,10 @@ impl LineSender<'_> {
         // Also read past the calls that have failed or were rate-limited, to find some that have not.
         let failed_or_throttled = self.history.lock().failed_or_throttled_count();
 
-        let Ok(Some(mut ready)) = self.deferred.store.ready(self.line.id, wanted + failed_or_throttled).await
+        let Ok(Some(mut ready)) =
+            self.deferred.store.ready(self.queue.id, wanted + failed_or_throttled).await
         else {
-            // This proxy has lost the line, a person has paused it, or the store has failed and logged that.
+            // This proxy has lost the queue, a person has paused it, or the store has failed and logged that.
             return ControlFlow::Break(());
         };
         let has_more = ready.len() == wanted + failed_or_throttled;
@@ -249,9 +254,9 @@ impl LineSender<'_> {
                 deferred: self.deferred.clone(),
                 call,
                 rest_of_batch: calls.split_off(1),
-                line: self.line.id,
-                labels: self.line.labels.clone(),
-                is_overflow_line: self.line.is_overflow_line,
+                queue: self.queue.id,
+                labels: self.queue.labels.clone(),
+                is_overflow_queue: self.queue.is_overflow_queue,
                 history: self.history.clone(),
                 are_others_ready,
                 is_probe,
@@ -293,7 +298,7 @@ impl LineSender<'_> {
         }
     }
 
-    /// Chooses the oldest call that has failed, and then calls from the start, the end and the middle of the line in turn. The line may
+    /// Chooses the oldest call that has failed, and then calls from the start, the end and the middle of the queue in turn. The queue may
     /// have calls for several endpoints, of which only some fail.
     async fn choose_probe(&mut self, front: Vec<ReadyCall>) -> Option<ReadyCall> {
         // A write that was moved ahead of a failing write is already meant as a test.
@@ -315,7 +320,7 @@ impl LineSender<'_> {
         };
         let mut calls = match probe_position(probe_number) {
             Some(position) => {
-                self.deferred.store.ready_before(self.line.id, position, PROBE_CANDIDATES).await.ok()?
+                self.deferred.store.ready_before(self.queue.id, position, PROBE_CANDIDATES).await.ok()?
             }
             None => Vec::new(),
         };
@@ -342,7 +347,7 @@ impl LineSender<'_> {
         (IN_FLIGHT_INITIAL + self.finished_calls).min(IN_FLIGHT_MAX)
     }
 
-    /// Handles a message from the request `id`. Returns `Break` if the line must pause.
+    /// Handles a message from the request `id`. Returns `Break` if the queue must pause.
     async fn handle_progress(&mut self, id: CallId, progress: Progress) -> ControlFlow<Pause> {
         self.in_flight.remove(&id);
         let started_before = self.started_calls.len();
@@ -369,7 +374,7 @@ impl LineSender<'_> {
             }
             // A call steps aside if it has failed and lets the next of its ordered writes go first.
             Progress::Inconclusive | Progress::SteppedAside => false,
-            // Release the line with a pause of zero. That stops the calls that wait for a permit, and the next claim starts
+            // Release the queue with a pause of zero. That stops the calls that wait for a permit, and the next claim starts
             // probing.
             Progress::NeedsProbes(pause) if !self.has_sent_probe => {
                 return ControlFlow::Break(Pause { lasts: Duration::ZERO, ..pause });
@@ -386,29 +391,30 @@ impl LineSender<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Ends the probing and the line's problem, because a call has got through.
+    /// Ends the probing and the queue's problem, because a call has got through.
     async fn clear_problem(&mut self) {
         self.failed_probes = FailedProbes::default();
         // If the store fails, the next call that gets through tries again.
-        if self.line.problem.is_empty() || self.deferred.store.clear_problem(self.line.id).await.is_err() {
+        if self.queue.problem.is_empty() || self.deferred.store.clear_problem(self.queue.id).await.is_err() {
             return;
         }
         if self.has_problem_other_than_limit() {
             info!(
-                resource = self.line.labels.resource,
-                consumer = self.line.labels.consumer,
+                target: LOG_TARGET,
+                resource = self.queue.labels.resource,
+                consumer = self.queue.labels.consumer,
                 "deferred calls continue"
             );
         }
-        self.line.problem.clear();
+        self.queue.problem.clear();
     }
 
-    /// How long the line has had its problem. Zero if it has no problem, or only waits for a limit.
+    /// How long the queue has had its problem. Zero if it has no problem, or only waits for a limit.
     fn problem_age(&self) -> Duration {
         if !self.has_problem_other_than_limit() {
             return Duration::ZERO;
         }
-        let millis = self.deferred.store.now() - self.line.problem_since;
+        let millis = self.deferred.store.now() - self.queue.problem_since;
         Duration::from_millis(millis.max(0) as u64)
     }
 
@@ -417,11 +423,11 @@ impl LineSender<'_> {
     }
 
     fn has_problem_other_than_limit(&self) -> bool {
-        !self.line.problem.is_empty() && !is_limit(&self.line.problem)
+        !self.queue.problem.is_empty() && !is_limit(&self.queue.problem)
     }
 }
 
-/// Where to look for a probe besides the front of the line, as a fraction from 0.0 at its start to 1.0 at its end. Successive
+/// Where to look for a probe besides the front of the queue, as a fraction from 0.0 at its start to 1.0 at its end. Successive
 /// probes come from the front only (`None`), from the end, and from a random place.
 fn probe_position(probe_number: usize) -> Option<f64> {
     match probe_number % 3 {

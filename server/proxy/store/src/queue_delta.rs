@@ -1,25 +1,25 @@
-//! Sums up how a transaction changes the counts of one line, and writes the sums.
+//! Sums up how a transaction changes the counts of one queue, and writes the sums.
 //!
-//! This also maintains the line's *pace*, or throughput: `paced` calls have finished since `pace_since`.
+//! This also maintains the queue's *pace*, or throughput: `paced` calls have finished since `pace_since`.
 
 use crate::{
-    Counts, LineId, Millis, Result, State,
+    Counts, Millis, QueueId, Result, State,
     call_row::CallRow,
     sql::{Database, Value, values},
 };
 
-/// If a line gets new calls after being empty for this long, its count of finished calls and its pace are reset.
+/// If a queue gets new calls after being empty for this long, its count of finished calls and its pace are reset.
 const IDLE_AFTER: Millis = 60_000;
 
-/// The pace of a line is measured over one to two of these periods.
+/// The pace of a queue is measured over one to two of these periods.
 const PACE_PERIOD: Millis = 60_000;
 
-/// A due time that is never earlier than the line's, and so leaves it unchanged.
+/// A due time that is never earlier than the queue's, and so leaves it unchanged.
 const NEVER_DUE: Millis = Millis::MAX;
 
-/// The changes to one line that are not written yet.
+/// The changes to one queue that are not written yet.
 #[derive(Default)]
-pub struct LineDelta {
+pub struct QueueDelta {
     pub counts: Counts,
     pub bytes: i64,
     /// The number of new calls.
@@ -34,7 +34,7 @@ pub struct LineDelta {
     pub due_at: Option<Millis>,
 }
 
-impl LineDelta {
+impl QueueDelta {
     /// Counts that a call's row has changed from `before` to `after`.
     pub fn count_update(&mut self, before: &CallRow, after: &CallRow, now: Millis) {
         self.counts[before.state()] -= 1;
@@ -51,14 +51,14 @@ impl LineDelta {
         }
     }
 
-    /// Applies the changes to the rows of the line and of its team.
-    pub fn write(&self, database: &mut dyn Database, line: LineId, now: Millis) -> Result<()> {
+    /// Applies the changes to the rows of the queue and of its team.
+    pub fn write(&self, database: &mut dyn Database, queue: QueueId, now: Millis) -> Result<()> {
         let unfinished_delta: i64 =
             State::ALL.into_iter().filter(|state| state.is_open()).map(|state| self.counts[state]).sum();
-        self.write_progress(database, line, now, unfinished_delta)?;
+        self.write_progress(database, queue, now, unfinished_delta)?;
 
-        // Update the counts of the line and of its team.
-        let mut values = values![line, self.accepted, self.due_at.unwrap_or(NEVER_DUE)];
+        // Update the counts of the queue and of its team.
+        let mut values = values![queue, self.accepted, self.due_at.unwrap_or(NEVER_DUE)];
         values.extend(State::ALL.map(|state| Value::from(self.counts[state])));
         values.push(Value::from(self.requests));
         database.execute(
@@ -71,46 +71,46 @@ impl LineDelta {
             database.execute(
                 "INSERT INTO tollgate_teams SELECT team, $2, $3 FROM tollgate_lines WHERE id = $1 ON CONFLICT (team)
                     DO UPDATE SET calls = tollgate_teams.calls + $2, bytes = tollgate_teams.bytes + $3",
-                values![line, unfinished_delta, self.bytes],
+                values![queue, unfinished_delta, self.bytes],
             )?;
         }
 
-        // If the line's last call has finished, clear its problem, its pause and the time of its next permit (`turn_at`).
-        // `hold` says why an operator must resume the line. Clear it only if the reason is a restore or a missing credential.
+        // If the queue's last call has finished, clear its problem, its pause and the time of its next permit (`turn_at`).
+        // `hold` says why an operator must resume the queue. Clear it only if the reason is a restore or a missing credential.
         if unfinished_delta < 0 {
             database.execute(
                 "UPDATE tollgate_lines SET hold = CASE WHEN hold IN ('RESTORED', 'NO_CREDENTIAL') THEN '' ELSE hold END, problem = '', paused_until = 0,
                     turn_at = 0 WHERE id = $1 AND waiting + sending + blocked = 0",
-                values![line],
+                values![queue],
             )?;
         }
 
-        // Delete the line if its last call was erased.
+        // Delete the queue if its last call was erased.
         let stored_calls_delta: i64 = self.counts.0.iter().sum();
         if stored_calls_delta < 0 {
             database.execute(
                 "DELETE FROM tollgate_lines
                     WHERE id = $1 AND waiting + sending + blocked + succeeded + cancelled + failed + unknown = 0",
-                values![line],
+                values![queue],
             )?;
         }
         Ok(())
     }
 
-    /// Updates a line's count of finished calls, and the pace at which they finish.
+    /// Updates a queue's count of finished calls, and the pace at which they finish.
     fn write_progress(
         &self,
         database: &mut dyn Database,
-        line: LineId,
+        queue: QueueId,
         now: Millis,
         unfinished_delta: i64,
     ) -> Result<()> {
-        // An idle line that gets new calls starts its progress and its pace again.
+        // An idle queue that gets new calls starts its progress and its pace again.
         if unfinished_delta > 0 {
             database.execute(
                 "UPDATE tollgate_lines SET finished = 0, paced = 0, pace_since = $2
                     WHERE id = $1 AND waiting + sending + blocked = 0 AND active_at < $3",
-                values![line, now, now - IDLE_AFTER],
+                values![queue, now, now - IDLE_AFTER],
             )?;
         }
 
@@ -121,7 +121,7 @@ impl LineDelta {
                 "UPDATE tollgate_lines SET finished = finished + $4, active_at = $2,
                     paced = $5 + CASE WHEN pace_since < $2 - 2 * $3 THEN paced * $3 / ($2 - pace_since) ELSE paced END,
                     pace_since = CASE WHEN pace_since < $2 - 2 * $3 THEN $2 - $3 ELSE pace_since END WHERE id = $1",
-                values![line, now, PACE_PERIOD, self.finished, self.paced],
+                values![queue, now, PACE_PERIOD, self.finished, self.paced],
             )?;
         }
         Ok(())

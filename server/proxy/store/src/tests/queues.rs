@@ -1,4 +1,4 @@
-//! Tests lines: how a proxy claims, releases and pauses them, and how their throughput is measured.
+//! Tests queues: how a proxy claims, releases and pauses them, and how their throughput is measured.
 
 use super::*;
 
@@ -17,29 +17,29 @@ async fn a_proxy_claims_the_longest_waiting_queues_that_match_its_filter(databas
         database.advance(SECOND);
     }
 
-    let max_lines = 2;
-    let claimed = store.claim(max_lines, |line| line.labels.team != "unwanted").await.unwrap();
-    assert_eq!(claimed.iter().map(|line| &line.labels.team).collect::<Vec<_>>(), ["first", "second"]);
+    let max_queues = 2;
+    let claimed = store.claim(max_queues, |queue| queue.labels.team != "unwanted").await.unwrap();
+    assert_eq!(claimed.iter().map(|queue| &queue.labels.team).collect::<Vec<_>>(), ["first", "second"]);
 }
 
 async fn a_released_queue_can_be_claimed_again_once_one_of_its_calls_is_due(database: &TestDatabase) {
     let store = database.open().await;
     let [first, second] = accept_each(&store, [new_call(), new_call()]).await;
-    let line = claim_due_lines(&store).await[0];
-    assert_eq!(due_calls(&store, line, 1).await, Some(vec![first]));
+    let queue = claim_due_queues(&store).await[0];
+    assert_eq!(due_calls(&store, queue, 1).await, Some(vec![first]));
 
-    // Delay both calls, and release the line.
+    // Delay both calls, and release the queue.
     begin_attempt(&store, first).await.put_back(3 * SECOND).await.unwrap();
     begin_attempt(&store, second).await.put_back(2 * SECOND).await.unwrap();
     let pause = None;
-    store.release(line, pause).await.unwrap();
+    store.release(queue, pause).await.unwrap();
 
     // No call is due after one second. The second call is due after two.
     database.advance(SECOND);
-    assert_eq!(claim_due_lines(&store).await, []);
+    assert_eq!(claim_due_queues(&store).await, []);
     database.advance(SECOND);
-    assert_eq!(claim_due_lines(&store).await, [line]);
-    assert_eq!(due_calls(&store, line, LARGE_PAGE).await, Some(vec![second]));
+    assert_eq!(claim_due_queues(&store).await, [queue]);
+    assert_eq!(due_calls(&store, queue, LARGE_PAGE).await, Some(vec![second]));
 }
 
 async fn pausing_a_queue_again_for_the_same_problem_keeps_the_start_time(database: &TestDatabase) {
@@ -50,22 +50,22 @@ async fn pausing_a_queue_again_for_the_same_problem_keeps_the_start_time(databas
     for (problem, since) in [("LIMITED", START), ("LIMITED", START), ("UNREACHABLE", START + 2_000)] {
         let pause =
             Pause { problem, detail: "why".to_owned(), lasts: SECOND, next_permit_in: Some(5 * SECOND) };
-        store.release(claim_due_lines(&store).await[0], Some(pause)).await.unwrap();
-        let line = line_of(&store, id).await;
-        assert_eq!(line.problem, problem);
-        assert_eq!(line.detail, "why");
-        assert_eq!(line.problem_since, since);
-        assert_eq!(line.next_permit_at, store.now() + 5_000, "when the next permit is expected");
-        assert_eq!(claim_due_lines(&store).await, []);
+        store.release(claim_due_queues(&store).await[0], Some(pause)).await.unwrap();
+        let queue = queue_of(&store, id).await;
+        assert_eq!(queue.problem, problem);
+        assert_eq!(queue.detail, "why");
+        assert_eq!(queue.problem_since, since);
+        assert_eq!(queue.next_permit_at, store.now() + 5_000, "when the next permit is expected");
+        assert_eq!(claim_due_queues(&store).await, []);
         database.advance(SECOND);
     }
 
     // Clearing the problem also clears its details.
-    store.clear_problem(line_of(&store, id).await.id).await.unwrap();
-    let line = line_of(&store, id).await;
-    assert_eq!(line.problem, "");
-    assert_eq!(line.detail, "");
-    assert_eq!(line.next_permit_at, 0);
+    store.clear_problem(queue_of(&store, id).await.id).await.unwrap();
+    let queue = queue_of(&store, id).await;
+    assert_eq!(queue.problem, "");
+    assert_eq!(queue.detail, "");
+    assert_eq!(queue.next_permit_at, 0);
 }
 
 async fn the_count_of_finished_calls_is_reset_after_an_idle_minute(database: &TestDatabase) {
@@ -75,7 +75,7 @@ async fn the_count_of_finished_calls_is_reset_after_an_idle_minute(database: &Te
     for (idle_s, finished) in [(0, 0), (60, 1), (61, 0)] {
         database.advance(idle_s * SECOND);
         let id = accept(&store, new_call()).await;
-        assert_eq!(line_of(&store, id).await.finished, finished, "after {idle_s} s");
+        assert_eq!(queue_of(&store, id).await.finished, finished, "after {idle_s} s");
         finish_call(&store, id, State::Succeeded).await;
     }
 }
@@ -89,12 +89,12 @@ async fn old_calls_lose_weight_in_the_measured_throughput(database: &TestDatabas
 
     // A cancelled call does not count, and `pace` (calls per second) is unknown until some time has passed.
     cancel(&store, vec![ids[4]]).await.unwrap();
-    assert_eq!(line_of(&store, ids[0]).await.pace, None);
+    assert_eq!(queue_of(&store, ids[0]).await.pace, None);
     database.advance(8 * SECOND);
-    assert_eq!(line_of(&store, ids[0]).await.pace, Some(4.0 / 8.0));
+    assert_eq!(queue_of(&store, ids[0]).await.pace, Some(4.0 / 8.0));
 
     // After 8 + 232 seconds, four calls in four minutes are scaled to one call in one minute. The new call makes two.
     database.advance(232 * SECOND);
     finish_call(&store, ids[5], State::Succeeded).await;
-    assert_eq!(line_of(&store, ids[0]).await.pace, Some(2.0 / 60.0));
+    assert_eq!(queue_of(&store, ids[0]).await.pace, Some(2.0 / 60.0));
 }
