@@ -158,7 +158,7 @@ bench-clients:
 # How much of a vendor's rate workers get, for each kind of limit; then buckets again, on disks that take 20 ms longer for a sync
 bench-shares:
     cargo build --release --workspace --bin tollgate --bench shares
-    cc -shared -fPIC -o target/slow_sync.so tests/kit/slow_sync.c -ldl
+    cc -shared -fPIC -o target/slow_sync.so tests/harness/slow_sync.c -ldl
     cargo bench --workspace --bench shares
     LD_PRELOAD="$PWD/target/slow_sync.so" cargo bench --workspace --bench shares -- bucket
 

@@ -9,7 +9,7 @@ import pytest
 from deferring import Deferring
 from rig import ROOMY
 
-SLOW_SYNC = Path(__file__).parents[1] / "kit/slow_sync.c"
+SLOW_SYNC = Path(__file__).parents[1] / "harness/slow_sync.c"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs LD_PRELOAD")

@@ -7,7 +7,7 @@ use std::{process::Stdio, thread};
 
 use nix::sys::signal::{Signal, kill};
 use serde_json::Value;
-use tollgate_kit::free_base_port;
+use tollgate_harness::free_base_port;
 
 use crate::harness::{Cluster, eventually, exit, run_to_exit, send_signal, tollgate_command};
 

@@ -13,7 +13,7 @@ use std::{
 
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
-use tollgate_kit::free_base_port;
+use tollgate_harness::free_base_port;
 
 use crate::harness::{CommandOutput, eventually, exit, run_to_exit, send_signal, tollgate_command};
 

@@ -2,7 +2,7 @@
 //! so the tests only check that both work and leave no files.
 
 use tempfile::TempDir;
-use tollgate_kit::free_base_port;
+use tollgate_harness::free_base_port;
 
 use crate::harness::{exit, run_to_exit, tollgate_command};
 

@@ -9,7 +9,7 @@ use std::{
 
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
-use tollgate_kit::{Addresses, Process};
+use tollgate_harness::{Addresses, Process};
 
 use crate::harness::{Cluster, eventually, tollgate_command};
 

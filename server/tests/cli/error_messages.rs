@@ -9,7 +9,7 @@ use std::{
     process::Stdio,
 };
 
-use tollgate_kit::{Addresses, Process, free_base_port};
+use tollgate_harness::{Addresses, Process, free_base_port};
 
 use crate::harness::{Cluster, eventually, exit, run_to_exit, tollgate_command};
 

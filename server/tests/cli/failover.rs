@@ -7,7 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 use tollgate_client::{Client, Error, Permit};
-use tollgate_kit::free_base_port;
+use tollgate_harness::free_base_port;
 
 use crate::harness::{Cluster, eventually, exit, run_to_exit, tollgate_command};
 

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use tollgate_kit::{Addresses, Process};
+use tollgate_harness::{Addresses, Process};
 
 use crate::harness::{Cluster, eventually, exit, run_to_exit, tollgate_command};
 

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tollgate_kit::{Addresses, Process};
+use tollgate_harness::{Addresses, Process};
 
 use crate::harness::{
     Cluster, daily_limit_toml, eventually, get_json, get_text, http_request, post_json, resource_names,

@@ -4,7 +4,7 @@
 //! resource that is defined explicitly under such a name.
 
 use serde_json::{Value, json};
-use tollgate_kit::Process;
+use tollgate_harness::Process;
 
 use crate::harness::{
     Cluster, daily_limit_toml, eventually, exit, get_json, get_text, post_json, resource_names,

@@ -14,7 +14,7 @@ use tollgate_client::v1::{
     ReleasePermitRequest, StreamCall, StreamPermitsRequest, permit_service_client::PermitServiceClient,
     stream_answer::Answer, stream_call::Call,
 };
-use tollgate_kit::{Addresses, Process};
+use tollgate_harness::{Addresses, Process};
 use tollgate_net::tls::{
     PortTls,
     authority::{Authority, Usage, Validity},

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, fs, sync::mpsc, time::Duration};
 
 use tokio::time::{sleep, timeout};
-use tollgate_kit::samples::{acquire_request, resource_with_slots, unlimited_resource};
-use tollgate_kit::{Cluster, WAIT_TIMEOUT};
+use tollgate_harness::samples::{acquire_request, resource_with_slots, unlimited_resource};
+use tollgate_harness::{Cluster, WAIT_TIMEOUT};
 use tollgate_limiter::{Acquire, Command, CommandOutcome, ResourceName};
 use tollgate_proto::v1::{
     AcquirePermitRequest, AcquirePermitsRequest, AddMemberRequest, CreateResourceRequest, GetClusterRequest,

@@ -11,8 +11,8 @@ use std::{
 
 use tokio::{task::JoinHandle, time::timeout};
 use tollgate_client::{Answer, CallError, Client, Coalesce, Coalesced, Limiter, Retries};
-use tollgate_kit::samples::{acquire_request, resource_with_slots, seconds};
-use tollgate_kit::{Cluster, WAIT_TIMEOUT};
+use tollgate_harness::samples::{acquire_request, resource_with_slots, seconds};
+use tollgate_harness::{Cluster, WAIT_TIMEOUT};
 use tollgate_proto::v1::{
     AcquirePermitRequest, CreateResourceRequest, GetResourceUsageRequest, acquire_permit_response::Decision,
 };

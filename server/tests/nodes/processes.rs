@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tollgate_client::Error;
-use tollgate_kit::{Processes, samples::resource_with_slots};
+use tollgate_harness::{Processes, samples::resource_with_slots};
 
 #[tokio::test]
 async fn all_25_slots_stay_taken_when_the_leaders_process_is_killed() {

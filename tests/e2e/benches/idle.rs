@@ -17,7 +17,7 @@ use tollgate_client::{
     },
 };
 use tollgate_e2e::http;
-use tollgate_kit::{Processes, WAIT_TIMEOUT, samples::unlimited_resource};
+use tollgate_harness::{Processes, WAIT_TIMEOUT, samples::unlimited_resource};
 use tonic::transport::{Channel, Endpoint};
 
 const RESOURCE: &str = "vendor/idle";

@@ -13,8 +13,8 @@ use tollgate_client::v1::{
     StreamPermitsRequest, acquire_permit_response::Decision, permit_service_client::PermitServiceClient,
     stream_answer::Answer, stream_call::Call,
 };
-use tollgate_kit::Processes;
-use tollgate_kit::samples::{resource_with_slots, seconds};
+use tollgate_harness::Processes;
+use tollgate_harness::samples::{resource_with_slots, seconds};
 use tonic::transport::{Channel, Endpoint};
 
 const RESOURCE: &str = "vendor/parked";

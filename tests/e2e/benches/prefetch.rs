@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tollgate_client::{Client, PrefetchBounds};
-use tollgate_kit::Cluster;
-use tollgate_kit::samples::unlimited_resource;
+use tollgate_harness::Cluster;
+use tollgate_harness::samples::unlimited_resource;
 
 const RESOURCE: &str = "vendor/prefetched";
 const ROUNDS: usize = 6;

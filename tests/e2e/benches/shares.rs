@@ -11,8 +11,8 @@ use tollgate_client::{
     Client, Limiter,
     v1::{self, Anchor, Limit, Resource, limit::Kind},
 };
-use tollgate_kit::Processes;
-use tollgate_kit::samples::{seconds, unlimited_resource};
+use tollgate_harness::Processes;
+use tollgate_harness::samples::{seconds, unlimited_resource};
 use tollgate_mock_vendor::{Apollo, HubSpot, MockVendor, Profile, Salesforce, Shopify};
 
 const WORKERS: usize = 200;

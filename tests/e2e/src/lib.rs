@@ -1,4 +1,4 @@
-//! Workloads and faults for the tests of whole nodes. `tollgate-kit` starts the nodes.
+//! Workloads and faults for the tests of whole nodes. `tollgate-harness` starts the nodes.
 
 pub mod fleet;
 pub mod http;

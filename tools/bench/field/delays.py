@@ -81,7 +81,7 @@ async def measure_all(seconds: int) -> list[tuple[float, Counts]]:
         shared = Path(name)
         program = build_program(shared)
         issue_certificate(shared)
-        run("cc", "-shared", "-fPIC", "-o", shared / "slow_sync.so", ROOT / "tests/kit/slow_sync.c", "-ldl")
+        run("cc", "-shared", "-fPIC", "-o", shared / "slow_sync.so", ROOT / "tests/harness/slow_sync.c", "-ldl")
         return await asyncio.gather(*(measure(cause, program, shared, seconds) for cause in CAUSES))
 
 

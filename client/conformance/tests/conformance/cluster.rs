@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::{Mutex, OnceCell};
 use tollgate_client::Client;
-use tollgate_kit::{Processes, free_port};
+use tollgate_harness::{Processes, free_port};
 
 use crate::secured_node::SecuredNode;
 

@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use tempfile::TempDir;
 use tokio::{net::TcpStream, time::sleep};
 use tollgate_client::{Client, LimitDefinition, ResourceDefinition};
-use tollgate_kit::{Addresses, Process, binary};
+use tollgate_harness::{Addresses, Process, binary};
 
 use crate::setup;
 

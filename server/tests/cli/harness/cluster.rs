@@ -13,7 +13,7 @@ use nix::{sys::signal::Signal, unistd::Pid};
 use serde_json::Value;
 use tempfile::TempDir;
 use tollgate_client::Client;
-use tollgate_kit::free_base_port;
+use tollgate_harness::free_base_port;
 
 use crate::harness::{CommandOutput, eventually, run_to_exit, send_signal, tollgate_command};
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::Value;
-use tollgate_kit::binary::clean_command;
+use tollgate_harness::binary::clean_command;
 
 /// The exit codes with which a command fails.
 pub mod exit {

@@ -6,7 +6,7 @@ use tollgate_client::{
     Error,
     v1::{self, ExportBackupRequest, Permission},
 };
-use tollgate_kit::WAIT_TIMEOUT;
+use tollgate_harness::WAIT_TIMEOUT;
 use tollgate_limiter::*;
 use tollgate_runtime::clock;
 use tollgate_server::config::Settings;

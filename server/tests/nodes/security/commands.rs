@@ -13,7 +13,7 @@ use nix::{
     unistd::Pid,
 };
 use tempfile::TempDir;
-use tollgate_kit::{binary::clean_command, free_base_port};
+use tollgate_harness::{binary::clean_command, free_base_port};
 use tollgate_net::tls::{
     ClientCertificates, PortTls,
     authority::{Authority, Validity},

@@ -13,7 +13,7 @@ use tollgate_client::{
     Client, Error, LimitDefinition, ResourceDefinition,
     v1::{Permission, Token},
 };
-use tollgate_kit::WAIT_TIMEOUT;
+use tollgate_harness::WAIT_TIMEOUT;
 use tollgate_replica::members::NodeId;
 use tollgate_server::config::Settings;
 use tonic::Code;
@@ -26,13 +26,13 @@ const NO_LEADER: NodeId = 0;
 
 /// Nodes whose administrator's token is [`ADMIN_SECRET`]. Dropping this value stops them.
 pub struct Cluster {
-    pub nodes: tollgate_kit::Cluster,
+    pub nodes: tollgate_harness::Cluster,
 }
 
 impl Cluster {
     /// Starts nodes with these settings.
     pub fn start(size: NodeId, settings: impl Fn(&TempDir, NodeId) -> Settings) -> Cluster {
-        let mut cluster = Cluster { nodes: tollgate_kit::Cluster::stopped(size) };
+        let mut cluster = Cluster { nodes: tollgate_harness::Cluster::stopped(size) };
         std::fs::write(cluster.directory().path().join("administrator"), ADMIN_SECRET).unwrap();
         for id in 1..=size {
             let settings = settings(cluster.directory(), id);

@@ -8,7 +8,7 @@ use tollgate_client::{
     Error, LimitDefinition, ResourceDefinition,
     v1::{Permission, Token},
 };
-use tollgate_kit::WAIT_TIMEOUT;
+use tollgate_harness::WAIT_TIMEOUT;
 use tollgate_server::config::Settings;
 
 use crate::security::harness::{ADMIN_SECRET, Cluster, create_token, token_definition};

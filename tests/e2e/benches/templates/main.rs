@@ -18,7 +18,7 @@ use tollgate_client::{
     v1::{Resource, limit::Kind},
 };
 use tollgate_e2e::http;
-use tollgate_kit::{
+use tollgate_harness::{
     Processes, binary, free_port,
     samples::{seconds, unlimited_resource},
 };

@@ -10,7 +10,7 @@ use std::{
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 use tollgate_client::{Client, v1};
-use tollgate_kit::binary;
+use tollgate_harness::binary;
 use tollgate_limiter::{Label, LimitName, Nanos, ResourceName};
 use tollgate_sim::{
     check,

@@ -13,7 +13,7 @@ use tollgate_client::{
     v1::{Budget, Concurrency, GetResourceUsageRequest, Limit, Resource, TokenBucket, limit::Kind},
 };
 use tollgate_e2e::fleet::{Granted, Limits, Outcome, Request, Run, find_violations};
-use tollgate_kit::{Processes, WAIT_TIMEOUT, samples::seconds};
+use tollgate_harness::{Processes, WAIT_TIMEOUT, samples::seconds};
 
 const RESOURCE: &str = "vendor/fleet";
 /// The bucket holds three seconds of refill, so a stall of that length loses no capacity.

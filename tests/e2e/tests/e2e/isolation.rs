@@ -10,7 +10,7 @@ use tollgate_client::{
     v1::{Permission, Token},
 };
 use tollgate_e2e::torture::{load::RecordingClient, recorder::Recorder, route::Route};
-use tollgate_kit::{Cluster, WAIT_TIMEOUT};
+use tollgate_harness::{Cluster, WAIT_TIMEOUT};
 use tollgate_limiter::{
     Acquire, CallOutcome, Nanos, PermitId, RequestId, ResourceName, ResourcePattern, TokenId,
 };

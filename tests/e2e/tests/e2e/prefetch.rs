@@ -16,7 +16,7 @@ use tollgate_client::{
 };
 use tollgate_definitions::message::definition;
 use tollgate_e2e::torture::{load::permit_id, recorder::Recorder, route::Route};
-use tollgate_kit::{Cluster, WAIT_TIMEOUT, samples::seconds};
+use tollgate_harness::{Cluster, WAIT_TIMEOUT, samples::seconds};
 use tollgate_limiter::{
     Acquire, Command, CommandOutcome, Denial, DenialReason, Grant, Label, LimitName, ResourceName,
     StoredResource,

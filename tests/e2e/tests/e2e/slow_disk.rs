@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tollgate_kit::samples::unlimited_resource;
-use tollgate_kit::{Processes, WAIT_TIMEOUT};
+use tollgate_harness::samples::unlimited_resource;
+use tollgate_harness::{Processes, WAIT_TIMEOUT};
 
 #[tokio::test]
 async fn a_leader_with_a_hung_disk_transfers_leadership_and_logs_the_reason() {

@@ -10,7 +10,7 @@ use tollgate_e2e::{
         run::{self, TimeLimits},
     },
 };
-use tollgate_kit::binary;
+use tollgate_harness::binary;
 
 const SEED: u64 = 1;
 

@@ -18,7 +18,7 @@ use tollgate_e2e::{
         grpc_message, grpc_request_headers, header, kind, read_frame, settings,
     },
 };
-use tollgate_kit::{Processes, WAIT_TIMEOUT, samples::unlimited_resource};
+use tollgate_harness::{Processes, WAIT_TIMEOUT, samples::unlimited_resource};
 
 const RESOURCE: &str = "vendor/account";
 const ACQUIRE: &str = "/tollgate.v1.PermitService/AcquirePermit";

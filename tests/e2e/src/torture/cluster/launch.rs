@@ -2,7 +2,7 @@
 
 use std::{fs, io, process::Command};
 
-use tollgate_kit::{Addresses, Process, binary::clean_command};
+use tollgate_harness::{Addresses, Process, binary::clean_command};
 use tollgate_replica::members::NodeId;
 
 use super::{Cluster, FAKE_CLOCK_HOST};

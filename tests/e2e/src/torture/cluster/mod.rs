@@ -18,7 +18,7 @@ use std::{
 
 use tempfile::TempDir;
 use tollgate_client::{Client, Error, v1};
-use tollgate_kit::{Process, free_port};
+use tollgate_harness::{Process, free_port};
 use tollgate_replica::members::NodeId;
 use tollgate_sim::history::History;
 

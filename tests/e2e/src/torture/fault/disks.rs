@@ -11,7 +11,7 @@ use std::{
 use nix::sys::signal::Signal;
 use rand::RngExt;
 use tokio::time::sleep;
-use tollgate_kit::Process;
+use tollgate_harness::Process;
 use tollgate_replica::members::NodeId;
 
 use super::context::{FaultContext, FaultOutcome};

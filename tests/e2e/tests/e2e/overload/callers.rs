@@ -15,7 +15,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, interval, sleep},
 };
-use tollgate_kit::Processes;
+use tollgate_harness::Processes;
 use tollgate_proto::v1::{
     AcquirePermitRequest, AcquirePermitsRequest, acquire_permit_result::Result as RequestResult,
     permit_service_client::PermitServiceClient,

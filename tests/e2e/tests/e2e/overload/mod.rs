@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tollgate_e2e::machine::retry_if_machine_stalls;
-use tollgate_kit::{Processes, samples::unlimited_resource};
+use tollgate_harness::{Processes, samples::unlimited_resource};
 
 use crate::overload::callers::{Counts, RESOURCE, run_closed_loop, run_open_loop};
 
