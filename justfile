@@ -21,7 +21,7 @@ verify:
 test-long:
     cargo test --workspace --tests -- --ignored --skip on_postgres
     cargo test -p tollgate-server -p workspace-hack -p tollgate-sim -p tollgate-e2e --lib --bin torture
-    cargo test --workspace --test cli --test conformance --test high_concurrency --test replica --test simulation --test vendors
+    cargo test --workspace --test cli --test conformance --test high_concurrency --test replica --test simulation --test goodput
     TOLLGATE_TEST_ALL=1 cargo test --workspace --test e2e -- --test-threads 1
 
 # Regenerates the Rust types after you change a .proto file
@@ -41,7 +41,7 @@ demo *ARGS:
 e2e *ARGS:
     cargo build --profile production --workspace --bins
     TOLLGATE_E2E_LONG=1 TOLLGATE="$PWD/target/production/tollgate" TOLLGATE_CREW="$PWD/target/production/crew" \
-        cargo test --workspace --test e2e vendor:: -- --include-ignored --nocapture --test-threads 1 {{ ARGS }}
+        cargo test --workspace --test e2e enforcement:: -- --include-ignored --nocapture --test-threads 1 {{ ARGS }}
 
 # Builds a static Linux binary with musl, and packs it into target/dist: archive, Debian package, wheel and OCI image (`--help`)
 dist *ARGS:

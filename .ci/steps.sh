@@ -108,13 +108,13 @@ wire() {
 limits_at_vendors() {
   e2e fleet::
   unset TOLLGATE_TEST_ALL
-  e2e vendor:: --skip lowered_limits::
+  e2e enforcement:: --skip lowered_limits::
 }
 
 shares_of_a_rate() {
-  cargo test --quiet --workspace --test vendors
+  cargo test --quiet --workspace --test goodput
   e2e overload::
-  e2e vendor::
+  e2e enforcement::
 }
 
 torture() { e2e torture:: --nocapture; }
@@ -141,7 +141,7 @@ rolling_upgrade() {
 # Seeds 1 to 350, and the seeded bugs, each of which a checker must catch.
 simulations() {
   cargo test --quiet --workspace --test simulation
-  cargo test --quiet --workspace --test vendors causes_no_refusals
+  cargo test --quiet --workspace --test goodput causes_no_refusals
   target/debug/simulate --first 1 --seeds 350 --no-minimise
   target/debug/seeded_bugs
 }

@@ -3,10 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod enforcement;
 mod fleet;
 mod isolation;
 mod prefetch;
-mod vendor;
 
 // These modules need `/proc` or `LD_PRELOAD`.
 #[cfg(target_os = "linux")]

@@ -5,7 +5,7 @@ use tollgate_demo::Vendor;
 use tollgate_e2e::machine::{assert_meets_target, is_full_run};
 use tollgate_mock_vendor::{Tightening, Verdict};
 
-use crate::vendor::testbed::{Testbed, test_params};
+use crate::enforcement::testbed::{Testbed, test_params};
 
 /// The percentage of the documented limit that the vendor enforces.
 const ENFORCED_PERCENT: u32 = 70;

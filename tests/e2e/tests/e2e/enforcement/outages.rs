@@ -8,7 +8,7 @@ use tollgate_demo::Vendor;
 use tollgate_e2e::machine::{assert_meets_target, is_full_run};
 use tollgate_mock_vendor::Outage;
 
-use crate::vendor::testbed::{Testbed, assert_no_unexplained_failures, test_params};
+use crate::enforcement::testbed::{Testbed, assert_no_unexplained_failures, test_params};
 
 /// An open circuit lets only single probes through. Without the breaker, about 38 calls a second would arrive.
 const FAILING_CALLS_MAX: usize = 16;

@@ -7,7 +7,7 @@ use tollgate_client::v1::{HeldSlot, Resource, limit::Kind};
 use tollgate_demo::Vendor;
 use tollgate_e2e::worker_fleet::WORKER_PROCESSES;
 
-use crate::vendor::testbed::{RESOURCE, Testbed, assert_no_unexplained_failures, test_params};
+use crate::enforcement::testbed::{RESOURCE, Testbed, assert_no_unexplained_failures, test_params};
 
 /// The time that the leader may need to notice an expiry and commit its entry.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tollgate_demo::{Vendor, WorkerCounts};
 
-use crate::vendor::testbed::{FleetRun, Testbed, assert_all_served, run_fleet};
+use crate::enforcement::testbed::{FleetRun, Testbed, assert_all_served, run_fleet};
 
 /// The share of the vendor's limit that workers must reach. It leaves room for a preset's safety margin.
 const UTILIZATION_MIN: f64 = 0.9;

@@ -8,7 +8,7 @@ use tollgate_demo::Vendor;
 use tollgate_e2e::machine::assert_meets_target;
 use tollgate_harness::WAIT_TIMEOUT;
 
-use crate::vendor::testbed::{RESOURCE, Testbed, test_params};
+use crate::enforcement::testbed::{RESOURCE, Testbed, test_params};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_urgent_call_overtakes_all_queued_calls() {

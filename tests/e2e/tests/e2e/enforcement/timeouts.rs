@@ -7,7 +7,7 @@ use tollgate_client::{Limiter, Priority, Retries, Unanswered, v1::limit::Kind};
 use tollgate_demo::Vendor;
 use tollgate_mock_vendor::Ledger;
 
-use crate::vendor::testbed::{RESOURCE, Testbed, test_params};
+use crate::enforcement::testbed::{RESOURCE, Testbed, test_params};
 
 /// Twice the number of slots.
 const WORKERS: usize = 50;

@@ -16,7 +16,7 @@ mod timeouts;
 use tollgate_demo::Vendor;
 use tollgate_e2e::machine::{assert_meets_target, judges_shares};
 
-use crate::vendor::testbed::{Testbed, assert_all_served, run_fleet, test_params};
+use crate::enforcement::testbed::{Testbed, assert_all_served, run_fleet, test_params};
 
 /// A fleet uses this share even on a busy machine. With less, the lack of refusals would prove little.
 const BUSY_UTILIZATION_MIN: f64 = 0.25;

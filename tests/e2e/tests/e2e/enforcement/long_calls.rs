@@ -7,7 +7,7 @@ use tollgate_demo::{Scenario, Vendor};
 use tollgate_e2e::machine::{assert_meets_target, is_full_run, judges_shares};
 use tollgate_mock_vendor::{Profile, Salesforce};
 
-use crate::vendor::testbed::{FleetRun, RESOURCE, Testbed, preset_resource, run_fleet, test_params};
+use crate::enforcement::testbed::{FleetRun, RESOURCE, Testbed, preset_resource, run_fleet, test_params};
 
 /// The duration from which the vendor counts a call as long.
 const LONG_AFTER: Duration = Duration::from_secs(20);
