@@ -14,7 +14,7 @@ verify:
     RUSTDOCFLAGS="--deny warnings" cargo doc --workspace --no-deps
     cargo test --workspace
     {{ quote(just_executable()) }} test-long
-    tests/python/run
+    tests/interfaces/run
     cargo deny check
 
 # Runs the Rust suites that `cargo test` leaves out for their length: the command line, simulations, fleets and faults
@@ -58,7 +58,7 @@ ci *ARGS:
 
 # Kills leaders with kill -9 under load from Python clients
 kill-leaders COUNT="10":
-    TOLLGATE_LEADER_KILLS={{ COUNT }} tests/python/run test_leader_kill.py
+    TOLLGATE_LEADER_KILLS={{ COUNT }} tests/interfaces/run test_leader_kill.py
 
 # For all faults, this needs Linux, root and `apt install iproute2 strace libfaketime`.
 # Runs real processes under random faults for MINUTES minutes, and writes a report

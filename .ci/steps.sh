@@ -49,7 +49,7 @@ licences() {
 prepare_other_languages() {
   export TOLLGATE=$binary
   mkdir -p target/debug
-  tests/python/run --version
+  tests/interfaces/run --version
   client/python/run-tests --version
   tests/proxy/run -n 0 --collect-only >/dev/null
   has go version || return 0
@@ -171,7 +171,7 @@ lint_scripts() {
 lint_python() {
   local python mypy=(-m mypy --config-file client/python/pyproject.toml --cache-dir target/mypy)
   python=$(client_python)
-  "$python" -m ruff check --quiet tests/python tests/networks/worker tools/bench/scripts tools/bench/field tools/bench/clients
+  "$python" -m ruff check --quiet tests/interfaces tests/networks/worker tools/bench/scripts tools/bench/field tools/bench/clients
   MYPYPATH=tests "$python" "${mypy[@]}" tests/released/*/examples/*.py tools/bench/scripts tools/bench/clients/clients.py
   MYPYPATH=tests "$python" "${mypy[@]}" --python-version 3.11 tools/bench/field
   MYPYPATH=tests "$python" "${mypy[@]}" --python-version 3.11 tools/bench/fleet
@@ -193,9 +193,9 @@ lint_go() {
   go -C "$1" vet .
 }
 
-python_stubs() { TOLLGATE=$binary tests/python/run --ignore test_programs.py --ignore test_manual.py; }
+interfaces() { TOLLGATE=$binary tests/interfaces/run --ignore test_programs.py --ignore test_manual.py; }
 
-manual() { TOLLGATE=$binary tests/python/run test_programs.py test_manual.py; }
+manual() { TOLLGATE=$binary tests/interfaces/run test_programs.py test_manual.py; }
 
 packages() { TOLLGATE=$binary tests/packages/run; }
 

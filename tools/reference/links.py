@@ -10,7 +10,7 @@ from urllib.parse import unquote
 from source import ROOT
 
 # Released files keep their old links. The others hold paths in a vendor's test data, or in tests of this check.
-EXEMPT = ("tests/released/", "tests/proxy/test_github.py", "server/common/vendors/tests/", "tests/python/test_links.py")
+EXEMPT = ("tests/released/", "tests/proxy/test_github.py", "server/common/vendors/tests/", "tests/interfaces/test_links.py")
 
 LINK = re.compile(r"""\]\(<?([^)\s>]+)>?(?: "[^"]*")?\)|^ {0,3}\[[^\]^]+\]: +(\S+)|\b(?:href|src)="([^"]+)\"""", re.M)
 # A page, and optionally `#anchor`, `: Heading; Heading` at the end of a string, or `, "Heading"`.

@@ -51,7 +51,7 @@ def test_the_python_worker_releases_a_permit_granted_during_cancellation(cluster
     monkeypatch.setenv("TOLLGATE_NODES", cluster.leader().client)
 
     async def run():
-        worker = runpy.run_path(str(ROOT / "tests/python/languages/python/worker.py"))["Worker"](None)
+        worker = runpy.run_path(str(ROOT / "tests/interfaces/languages/python/worker.py"))["Worker"](None)
 
         async def cancelled_at_the_grant(attempt, deadline):
             del worker.retry
