@@ -18,8 +18,7 @@ GUIDE = blocks("docs/guides/other-languages.md")
 def test_the_sample_runs_as_the_guide_says(tmp_path):
     [(_, setup), (_, session)] = [block for block in GUIDE if block[0] != "python"]
     with Sandbox(tmp_path) as sandbox:
-        for name in ("proto", "tests"):
-            (tmp_path / name).symlink_to(ROOT / name)
+        (tmp_path / "proto").symlink_to(ROOT / "proto")
         reader = Reader(sandbox)
         reader.script(f"{UP}\n{MOCK_VENDOR}")
         reader.script(setup.removeprefix("pip install grpcio-tools httpx\n"))  # The tests' environment has both.
@@ -51,7 +50,7 @@ def test_the_python_worker_releases_a_permit_granted_during_cancellation(cluster
     monkeypatch.setenv("TOLLGATE_NODES", cluster.leader().client)
 
     async def run():
-        worker = runpy.run_path(str(ROOT / "tests/interfaces/languages/python/worker.py"))["Worker"](None)
+        worker = runpy.run_path(str(ROOT / "docs/examples/workers/python/worker.py"))["Worker"](None)
 
         async def cancelled_at_the_grant(attempt, deadline):
             del worker.retry

@@ -11,7 +11,7 @@ import requests
 
 from conftest import daily, slots
 from harness import PATIENCE_S
-from test_programs import PROTOS, ROOT, build
+from test_programs import NPM_PROJECTS, PROTOS, ROOT, build
 
 
 def post(node, path, **fields):
@@ -97,7 +97,7 @@ def test_unmodified_connect_clients_work(cluster, create, tmp_path):
     descriptors = tmp_path / "api.binpb"
     arguments = ["-I", str(ROOT / "proto"), "--include_imports", f"--descriptor_set_out={descriptors}", *PROTOS]
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *arguments], check=True)
-    directory = build("connect", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
+    directory = build(NPM_PROJECTS / "connect", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
     command = ["node", "calls.mjs", str(descriptors), f"http://{cluster.nodes[1].client}", create(daily(1_000))]
     ended = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=PATIENCE_S)
     ways = [json.loads(line) for line in ended.stdout.splitlines()]

@@ -24,7 +24,8 @@ from stub_worker import PATH, WAIT_S, Call, create_resource, held
 
 ROOT = pathlib.Path(__file__).parents[2]
 PROTOS = [str(path) for path in ROOT.glob("proto/tollgate/v1/*.proto")]
-SETUP = pathlib.Path(__file__).parent / "languages"  # Which versions of the libraries the programs are built with.
+WORKERS = ROOT / "docs/examples/workers"
+NPM_PROJECTS = pathlib.Path(__file__).parent / "npm"
 BUILD = ROOT / "target" / "languages"
 DONE = "call HubSpot now\n"
 # The optimising compiler and the concurrent collector would take more processor time than these short runs do.
@@ -56,10 +57,10 @@ def beside_dev(tmp_path_factory):
             dev.terminate()
 
 
-def build(language, *commands):
-    """Builds the programs of a language in a directory of its own. A registry that does not answer is no fault of theirs."""
-    directory = BUILD / language
-    shutil.copytree(SETUP / language, directory, dirs_exist_ok=True)
+def build(project, *commands):
+    """Builds a copy of a project's directory, and returns its path. Skips the test if a tool or a registry is unavailable."""
+    directory = BUILD / project.name
+    shutil.copytree(project, directory, dirs_exist_ok=True)
     for command in commands:
         if shutil.which(command[0]) is None:
             pytest.skip(f"{command[0]} is missing")
@@ -69,7 +70,7 @@ def build(language, *commands):
         if built.returncode != 0:
             output = built.stdout + built.stderr
             assert re.search("dial tcp|ENOTFOUND|ECONN|Could not transfer|timed? ?out", output, re.I), output
-            pytest.skip(f"what {language} needs cannot be fetched: {output[-500:]}")
+            pytest.skip(f"what {project.name} needs cannot be fetched: {output[-500:]}")
     return directory
 
 
@@ -94,14 +95,14 @@ def test_the_backup_can_be_applied(beside_dev, tmp_path):
 
 
 def test_the_nodejs_example_worker_runs(beside_dev):
-    directory = build("node", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
+    directory = build(WORKERS / "node", ["npm", "install", "--silent", "--no-audit", "--no-fund"])
     check(beside_dev("node", str(directory / "worker.js")))
 
 
 def test_the_go_example_worker_runs(beside_dev):
     generate = [sys.executable, "-m", "grpc_tools.protoc", "-I", str(ROOT / "proto"), "--go_out=.", "--go-grpc_out=."]
     directory = build(
-        "go",
+        WORKERS / "go",
         # The generators are tools in go.mod, so they share one compiled version of protobuf with the worker.
         ["go", "install", *GO_FLAGS, "tool"],
         [*generate, *PROTOS],
@@ -114,12 +115,12 @@ def test_the_go_example_worker_runs(beside_dev):
 def worker(request):
     """The command of a sample that follows every step of docs/guides/other-languages.md."""
     if request.param == "python":
-        return [sys.executable, str(SETUP / "python" / "worker.py")]
+        return [sys.executable, str(WORKERS / "python" / "worker.py")]
     sources = BUILD / "java" / "src" / "main"
     shutil.copytree(ROOT / "proto/tollgate/v1", sources / "protobuf/tollgate/v1", dirs_exist_ok=True)
     (sources / "java").mkdir(exist_ok=True)
-    shutil.copy(SETUP / "java" / "Worker.java", sources / "java")
-    directory = build("java", ["mvn", "--quiet", "--batch-mode", "compile"])
+    shutil.copy(WORKERS / "java" / "Worker.java", sources / "java")
+    directory = build(WORKERS / "java", ["mvn", "--quiet", "--batch-mode", "compile"])
     return ["java", *JVM_FLAGS, "-cp", f"{directory}/target/classes:{directory}/target/dependency/*", "Worker"]
 
 
@@ -180,7 +181,7 @@ def test_concurrent_calls_of_the_python_worker_leave_a_dead_node():
         return node
 
     async def run():
-        sample = runpy.run_path(str(SETUP / "python" / "worker.py"))["Worker"](None)
+        sample = runpy.run_path(str(WORKERS / "python" / "worker.py"))["Worker"](None)
         sample.nodes = deque(["dead", "second", "third"])
         return await asyncio.gather(*(sample.retry(attempt, math.inf) for _ in range(3)))
 

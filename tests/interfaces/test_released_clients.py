@@ -14,7 +14,7 @@ import pytest
 from conftest import slots
 from go_api import go_api
 from harness import PATIENCE_S, RELEASED
-from test_programs import ROOT, build
+from test_programs import NPM_PROJECTS, ROOT, build
 
 WHEELS = sorted(RELEASED.glob("*/*.whl"))
 TARBALLS = sorted(RELEASED.glob("*/*.tgz"))
@@ -31,7 +31,8 @@ def typescript():
     """A directory in which today's TypeScript client is installed, with a compiler and what the released examples need."""
     source, package = ROOT / "client/typescript", "node_modules/tollgate-client"
     install = ["npm", "install", "--silent", "--no-audit", "--no-fund"]
-    directory = build("typescript", install, ["npx", "tsc", "--project", str(source), "--outDir", f"{package}/dist/esm"])
+    compile_client = ["npx", "tsc", "--project", str(source), "--outDir", f"{package}/dist/esm"]
+    directory = build(NPM_PROJECTS / "typescript", install, compile_client)
     shutil.copy(source / "package.json", directory / package)
     return directory
 
