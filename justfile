@@ -66,20 +66,11 @@ torture MINUTES="10" SEED="" REPORT="target/torture.md":
     cargo build --profile production --workspace --bins
     target/production/torture {{ MINUTES }} --seed "{{ SEED }}" --report {{ REPORT }}
 
-# Throughput and latency of three fresh nodes, then the limiter alone and an idle cluster. With arguments, only the nodes: `--only stream`, `--against BINARY`, `--peers`, `--help`
+# Throughput and latency of three fresh nodes (`--only stream`, `--against BINARY`, `--peers`, `--help`)
 [positional-arguments]
 bench *ARGS:
-    #!/usr/bin/env bash
-    set -u
-    [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate || exit
-    status=0
-    PYTHONPATH=tests python3 tools/bench/scripts/bench.py "$@" || status=$?
-    if [ $# = 0 ]; then
-        # Each runs even if the one before it failed.
-        {{ quote(just_executable()) }} bench-limiter --max-time 0.5 || status=$?
-        {{ quote(just_executable()) }} bench-idle || status=$?
-    fi
-    exit "$status"
+    [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
+    PYTHONPATH=tests python3 tools/bench/scripts/bench.py "$@"
 
 # CPU time per permit on the ordered thread and the other threads, and the resulting throughput for 2 to 16 cores
 bench-cores *ARGS:
@@ -123,18 +114,10 @@ bench-deferred *ARGS:
     [ -n "${TOLLGATE:-}" ] || cargo build --release --workspace --bin tollgate
     tools/bench/deferred/run {{ ARGS }}
 
-# Cost of one wake-up with up to 100,000 waiting requests, and memory per request
-bench-queue *ARGS:
-    cargo bench --package tollgate-queue --bench wake_up -- {{ ARGS }}
-
 # Cost of up to 100,000 waiting requests on three real nodes
 bench-parked:
     cargo build --release
     TOLLGATE="$PWD/target/release/tollgate" cargo bench --profile test --package tollgate-e2e --bench parked
-
-# Cost of a decision in the limiter alone (no log, network or disk), and memory per idle resource
-bench-limiter *ARGS:
-    cargo bench --package tollgate-limiter --bench acquire -- {{ ARGS }}
 
 # Memory per item of each kind in the limiter's state
 bench-memory:
@@ -144,7 +127,7 @@ bench-memory:
 bench-log:
     cargo bench --package tollgate-replica --bench log
 
-# Cost of three idle real nodes, also with 10,000 idle connections, and the restart time of one node
+# Memory per idle connection, with 10,000 connections to one real node
 bench-idle:
     cargo build --release --workspace --bins
     ulimit -n "$(ulimit -Hn)" && TOLLGATE="$PWD/target/release/tollgate" \
@@ -166,10 +149,6 @@ bench-shares:
 bench-templates:
     cargo build --release --workspace --bin tollgate --bench templates
     ulimit -n "$(ulimit -Hn)" && TOLLGATE="$PWD/target/release/tollgate" cargo bench --workspace --bench templates
-
-# How fast the client hands out prefetched permits
-bench-prefetch:
-    cargo bench --package tollgate-e2e --bench prefetch
 
 # Simulates and checks whole clusters under random faults: a thousand fresh seeds, or the one you give (`just simulate 7`, `--scenario FILE`, `--help`)
 simulate *ARGS:

@@ -1,5 +1,6 @@
-//! Measures the cost of many waiting requests on real processes. See `docs/reference/performance.md` for the
-//! command and the results.
+//! Measures the cost of many waiting requests on real processes. `docs/operating/sizing.md` gives their memory.
+//!
+//! `just bench-parked` runs it.
 
 use std::{ops::Range, time::Duration};
 

@@ -4,7 +4,6 @@ import argparse
 from pathlib import Path
 
 import cores
-import dashboards
 import peers
 import table
 from cluster import Build
@@ -21,7 +20,6 @@ def main() -> int:
     mode.add_argument("--peers", action="store_true", help="compare with throttlecrab, Redis and etcd")
     mode.add_argument("--cores", action="store_true", help="measure processor time by thread, and project it to more cores")
     add = parser.add_argument
-    add("--dashboards", action="store_true", help="measure what open dashboards cost, also with --against")
     add("--only", metavar="TEXT", default="", help="only the rows of the table whose name contains this")
     add("--rounds", metavar="N", type=positive, default=8, help="seconds of load for each side [8]; most rows need 6")
     add("--data-dir", metavar="DIR", type=Path, default=TARGET / "bench", help="on the disk to measure")
@@ -34,8 +32,6 @@ def main() -> int:
     build = Build(binary(), args.data_dir.resolve(), args.base_port)
 
     print(machine.describe(), end="\n\n")
-    if args.dashboards:
-        return dashboards.compare([build, *([build.beside(args.against.resolve())] if args.against else [])], args.rounds)
     if args.peers:
         return peers.compare(build, args.rounds)
     if args.cores:

@@ -2,7 +2,7 @@
 //!
 //! `just bench-memory` runs it.
 
-#[expect(dead_code, reason = "parts of the module are only for the timing benchmarks")]
+#[expect(dead_code, reason = "parts of the module are only for the allocation tests")]
 mod fixture;
 
 use fixture::{COMMANDS_PER_ENTRY, Fixture, RequestGenerator};
