@@ -172,6 +172,7 @@ lint_python() {
   local python mypy=(-m mypy --config-file client/python/pyproject.toml --cache-dir target/mypy)
   python=$(client_python)
   "$python" -m ruff check --quiet tests/interfaces tests/networks/worker tools/bench/scripts tools/bench/field tools/bench/clients
+  "$python" -m ruff check --quiet --config tests/interfaces/ruff.toml docs/examples/workers
   MYPYPATH=tests "$python" "${mypy[@]}" tests/released/*/examples/*.py tools/bench/scripts tools/bench/clients/clients.py
   MYPYPATH=tests "$python" "${mypy[@]}" --python-version 3.11 tools/bench/field
   MYPYPATH=tests "$python" "${mypy[@]}" --python-version 3.11 tools/bench/fleet
@@ -179,7 +180,7 @@ lint_python() {
   local ruff=$python_tools/ruff strict=("$python_tools/mypy" --strict --python-version 3.11 --cache-dir target/mypy-tools)
   "$ruff" format --quiet --no-cache --check tools/bench/deferred tools/bench/fleet
   "$ruff" check --quiet --no-cache tools/reference tools/bench/deferred tools/bench/fleet
-  "$ruff" check --quiet --no-cache --config client/python/pyproject.toml docs/examples server/commands/forwarder/src
+  "$ruff" check --quiet --no-cache --config client/python/pyproject.toml docs/examples/*.py server/commands/forwarder/src
   MYPYPATH=tools/reference "${strict[@]}" tools/reference
   MYPYPATH=tools/bench/field:tests "${strict[@]}" tools/bench/deferred
   "${strict[@]}" docs/examples/*.py server/commands/forwarder/src/*.py
