@@ -123,10 +123,6 @@ bench-parked:
 bench-memory:
     cargo bench --profile test --package tollgate-limiter --bench memory
 
-# Cost of a durable log write, compared with the minimum for any log
-bench-log:
-    cargo bench --package tollgate-replica --bench log
-
 # Memory per idle connection, with 10,000 connections to one real node
 bench-idle:
     cargo build --release --workspace --bins

@@ -5,7 +5,7 @@
 //! applied, each of these steps is read for all its commands together. The values are discarded, so a field is
 //! read only for the cache line that it lies in.
 //!
-//! Without this, a permit takes about a third longer with 100,000 resources (`just bench-limiter acquire_of_many_resources`).
+//! Without this, a permit takes about a third longer with 100,000 resources.
 
 use std::{hint::black_box, mem::discriminant};
 
