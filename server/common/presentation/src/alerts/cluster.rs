@@ -2,7 +2,7 @@
 
 use tollgate_proto::v1::{Alert, GetClusterResponse};
 
-use super::kind::{CLUSTER_DOWN, DISK_FULL, NO_RESOURCE, NODE_LOST, TEST};
+use super::kind::{CLUSTER_DOWN, DISK_FULL, NODE_LOST, TEST};
 use crate::health::STORAGE_FULL;
 
 /// The alerts for the nodes.
@@ -17,11 +17,11 @@ pub fn cluster_alerts(view: &GetClusterResponse) -> Vec<Alert> {
         let summary = format!("The cluster has lost node {}.", member.id);
         let detail = "The cluster works while a majority of its nodes does. Start the node again, or replace it; \
                       `tollgate cluster status` shows more.";
-        alerts.push(NODE_LOST.alert(NO_RESOURCE, &subject, summary, detail.to_owned()));
+        alerts.push(NODE_LOST.alert(None, Some(&subject), summary, detail.to_owned()));
     }
     if leader.disk_is_low {
         let summary = "The nodes' disks are full.".to_owned();
-        alerts.push(DISK_FULL.alert(NO_RESOURCE, "disks", summary, STORAGE_FULL.to_owned()));
+        alerts.push(DISK_FULL.alert(None, Some("disks"), summary, STORAGE_FULL.to_owned()));
     }
     alerts
 }
@@ -46,8 +46,8 @@ pub fn cluster_down_alert(cause: DownCause) -> Alert {
         }
     };
     CLUSTER_DOWN.alert(
-        NO_RESOURCE,
-        "cluster",
+        None,
+        Some("cluster"),
         "The Tollgate cluster does not answer.".to_owned(),
         detail.to_owned(),
     )
@@ -57,5 +57,5 @@ pub fn cluster_down_alert(cause: DownCause) -> Alert {
 pub fn test_alert() -> Alert {
     let subject = "";
     let summary = "This is a test of Tollgate's alerts.".to_owned();
-    TEST.alert(NO_RESOURCE, subject, summary, "There is nothing to do.".to_owned())
+    TEST.alert(None, Some(subject), summary, "There is nothing to do.".to_owned())
 }

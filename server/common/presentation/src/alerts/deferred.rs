@@ -62,7 +62,10 @@ fn backlog_alerts(resource: &str, StuckCalls { dead, paused }: StuckCalls) -> Ve
             "The pause holds {}. `tollgate calls status` says why, and `tollgate calls resume` ends it.",
             plural(paused, "call")
         );
-        alerts.push(Alert { affected: paused, ..BACKLOG_PAUSED.alert(resource, "backlog", summary, detail) });
+        alerts.push(Alert {
+            affected: paused,
+            ..BACKLOG_PAUSED.alert(Some(resource), Some("backlog"), summary, detail)
+        });
     }
     alerts
 }
@@ -74,7 +77,7 @@ fn dead_letters_alert(kind: Kind, resource: &str, dead: u64, summary: String) ->
         plural(dead, "dead letter"),
         argument(resource)
     );
-    Alert { calls: dead, affected: dead, ..kind.alert(resource, "dead letters", summary, detail) }
+    Alert { calls: dead, affected: dead, ..kind.alert(Some(resource), Some("dead letters"), summary, detail) }
 }
 
 pub(super) fn import_finished_alert(resource: &str, import: &Import) -> Alert {
@@ -92,7 +95,11 @@ pub(super) fn import_finished_alert(resource: &str, import: &Import) -> Alert {
     } else {
         format!("{name} of {}", escape_name(&import.team))
     };
-    let alert =
-        IMPORT_FINISHED.alert(resource, &subject, format!("`{name}` to {resource} has finished."), detail);
+    let alert = IMPORT_FINISHED.alert(
+        Some(resource),
+        Some(&subject),
+        format!("`{name}` to {resource} has finished."),
+        detail,
+    );
     Alert { consumer: name, calls: import.succeeded.saturating_add(failed), ..alert }
 }

@@ -10,7 +10,7 @@ use tollgate_model::{CallCounts, FailureRate, Label, RecentCalls};
 use tollgate_proto::v1::Alert;
 
 use super::{
-    kind::{CALLS_FAIL, CONSUMER_FAILS, WHOLE_RESOURCE},
+    kind::{CALLS_FAIL, CONSUMER_FAILS},
     resource_health::{CALLS_MIN, ResourceHealth},
     wording::{escape_name, plural},
 };
@@ -88,7 +88,7 @@ fn resource_alert(
         None if failed > 0 || health.is_circuit_open => sentences.push(advice(calls).to_owned()),
         None => {}
     }
-    let alert = CALLS_FAIL.alert(name, WHOLE_RESOURCE, format!("Calls to {name} fail."), sentences.join(" "));
+    let alert = CALLS_FAIL.alert(Some(name), None, format!("Calls to {name} fail."), sentences.join(" "));
     Some(Alert { is_fading: !opens_alert, consumer: consumer.unwrap_or_default(), ..alert })
 }
 
@@ -122,7 +122,8 @@ fn consumer_alert(name: &str, consumer: &Label, counts: &CallCounts) -> Alert {
     };
     let mut sentences = Vec::from_iter(failures_sentence(counts));
     sentences.push(advice(counts).to_owned());
-    let alert = CONSUMER_FAILS.alert(name, &format!("consumer {consumer}"), summary, sentences.join(" "));
+    let alert =
+        CONSUMER_FAILS.alert(Some(name), Some(&format!("consumer {consumer}")), summary, sentences.join(" "));
     Alert { is_fading: !half_fail(counts.half_minute), consumer, ..alert }
 }
 

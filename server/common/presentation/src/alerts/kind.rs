@@ -5,12 +5,6 @@ use std::time::Duration;
 
 use tollgate_proto::v1::Alert;
 
-/// The `resource` of an alert that concerns no resource.
-pub const NO_RESOURCE: &str = "";
-
-/// The `subject` of an alert that is about a resource as a whole, and not about a part such as its keys.
-pub const WHOLE_RESOURCE: &str = "";
-
 /// A kind of alert.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
@@ -104,12 +98,18 @@ impl Kind {
         self == CLUSTER_DOWN || self == DISK_FULL
     }
 
-    /// Builds an alert of this kind. `subject` says what the alert is about, such as `node 2`.
-    pub fn alert(self, resource: &str, subject: &str, summary: String, detail: String) -> Alert {
+    /// Builds an alert of this kind. `subject` says what the alert is about, such as `node 2`, unless that is the whole resource.
+    pub fn alert(
+        self,
+        resource: Option<&str>,
+        subject: Option<&str>,
+        summary: String,
+        detail: String,
+    ) -> Alert {
         Alert {
             kind: self.name.to_owned(),
-            resource: resource.to_owned(),
-            subject: subject.to_owned(),
+            resource: resource.unwrap_or_default().to_owned(),
+            subject: subject.unwrap_or_default().to_owned(),
             severity: self.severity.to_owned(),
             summary,
             detail,

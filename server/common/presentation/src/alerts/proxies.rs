@@ -10,8 +10,7 @@ use tollgate_proto::v1::{Alert, ProxyOverview, ProxyUpstream};
 use super::{
     deferred::{import_finished_alert, stuck_call_alerts},
     kind::{
-        BACKLOG_STRANDED, CALLBACKS_FAIL, CONFIG_REJECTED, NO_RESOURCE, PROXY_GONE, REFRESHES_HELD,
-        STORE_DOWN, STORE_FULL,
+        BACKLOG_STRANDED, CALLBACKS_FAIL, CONFIG_REJECTED, PROXY_GONE, REFRESHES_HELD, STORE_DOWN, STORE_FULL,
     },
     wording::{escape_name, plural},
 };
@@ -68,8 +67,8 @@ pub fn rejected_config_alert(address: &str) -> Alert {
     let detail =
         "It keeps the previous configuration, but its next start may fail. Its log says what to correct.";
     CONFIG_REJECTED.alert(
-        NO_RESOURCE,
-        &format!("configuration of {name}"),
+        None,
+        Some(&format!("configuration of {name}")),
         format!("The proxy `{name}` has rejected its changed configuration."),
         detail.to_owned(),
     )
@@ -104,8 +103,8 @@ fn unhealthy_proxy_alert(address: &str, upstream: &ProxyUpstream, served: &BTree
     };
     let name = escape_name(address);
     Some(kind.alert(
-        NO_RESOURCE,
-        &format!("proxy {name}"),
+        None,
+        Some(&format!("proxy {name}")),
         format!("The proxy `{name}` {state}."),
         reason.explanation().to_owned(),
     ))
@@ -119,7 +118,7 @@ fn full_store_alert(proxies: &[ProxyOverview]) -> Option<Alert> {
         return None;
     }
     let summary = format!("The store of the proxy `{}` is full.", escape_name(address));
-    let alert = STORE_FULL.alert(NO_RESOURCE, "store", summary, Reason::StoreFull.explanation().to_owned());
+    let alert = STORE_FULL.alert(None, Some("store"), summary, Reason::StoreFull.explanation().to_owned());
     Some(Alert { is_fading: percent < STORE_FULL_PERCENT, ..alert })
 }
 
@@ -145,11 +144,7 @@ fn failing_callbacks_alert(proxies: &[ProxyOverview]) -> Option<Alert> {
          Check that the receiver is reachable, and has the current secret.",
         plural(affected, "result")
     );
-    let alert = CALLBACKS_FAIL.alert(
-        NO_RESOURCE,
-        "callbacks",
-        "Callbacks of deferred calls fail.".to_owned(),
-        detail,
-    );
+    let alert =
+        CALLBACKS_FAIL.alert(None, Some("callbacks"), "Callbacks of deferred calls fail.".to_owned(), detail);
     Some(Alert { affected, ..alert })
 }

@@ -200,7 +200,7 @@ fn counter_alerts(resource: &str, instances: &[&Quota], traffic: &Traffic) -> Ve
         let tenants = instances.iter().filter(|instance| instance.percent() >= threshold).count() as u64;
         let detail = alert_detail(resource, quota, tenants, advice);
         let summary = format!("The quota `{limit}` of {owner} {state}.");
-        let mut alert = kind.alert(resource, &subject, summary, detail);
+        let mut alert = kind.alert(Some(resource), Some(&subject), summary, detail);
         alert.is_fading = percent < threshold;
         alert.affected = tenants;
         alerts.push(quota.with_heaviest_user(alert));

@@ -7,7 +7,7 @@ use tollgate_proto::v1::Alert;
 
 use super::{
     failures::failure_alerts,
-    kind::{CALLS_FAIL, MANY_REFUSALS, REFUSALS, STOPPED, WHOLE_RESOURCE},
+    kind::{CALLS_FAIL, MANY_REFUSALS, REFUSALS, STOPPED},
     resource_health::{CALLS_MIN, FullLimit, ResourceHealth},
     tenants::{failing_tenants_alert, stopped_tenants_alert},
     traffic::{FIVE_MINUTES, ONE_MINUTE, Traffic},
@@ -39,7 +39,7 @@ fn rejected_keys_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert>
     let detail = "A rejected key is out of use, apart from a test call now and then. Check its credential and the account's credit.";
     Some(Alert {
         affected: health.rejected_keys,
-        ..CALLS_FAIL.alert(name, "keys", summary, detail.to_owned())
+        ..CALLS_FAIL.alert(Some(name), Some("keys"), summary, detail.to_owned())
     })
 }
 
@@ -49,8 +49,8 @@ fn stopped_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
         let detail =
             "It has asked for a long wait. Check its status page, and compare the limits with the vendor's.";
         return Some(STOPPED.alert(
-            name,
-            WHOLE_RESOURCE,
+            Some(name),
+            None,
             format!("The vendor holds back calls to {name}."),
             detail.to_owned(),
         ));
@@ -62,7 +62,7 @@ fn stopped_alert(name: &str, health: &ResourceHealth<'_>) -> Option<Alert> {
         return None;
     }
     let detail = stopped_detail(name, health);
-    Some(STOPPED.alert(name, WHOLE_RESOURCE, format!("Nothing is granted for {name}."), detail))
+    Some(STOPPED.alert(Some(name), None, format!("Nothing is granted for {name}."), detail))
 }
 
 /// Explains why nothing is granted.
@@ -107,7 +107,7 @@ fn refusal_alerts(name: &str, traffic: &Traffic) -> Vec<Alert> {
             plural(calls.max(refused), "call")
         );
         let opens_alert = refused >= CALLS_MIN && percent > threshold && is_ongoing;
-        alerts.push(Alert { is_fading: !opens_alert, ..kind.alert(name, WHOLE_RESOURCE, summary, detail) });
+        alerts.push(Alert { is_fading: !opens_alert, ..kind.alert(Some(name), None, summary, detail) });
     }
     alerts
 }

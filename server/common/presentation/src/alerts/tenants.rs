@@ -19,7 +19,7 @@ pub(super) fn stopped_tenants_alert(name: &str, stopped: u64) -> Option<Alert> {
     }
     let summary = format!("Nothing is granted for some tenants of {name}.");
     let detail = format!("This concerns {}. Resume them, or check their limits.", plural(stopped, "tenant"));
-    Some(Alert { affected: stopped, ..TENANTS_STOPPED.alert(name, "tenants", summary, detail) })
+    Some(Alert { affected: stopped, ..TENANTS_STOPPED.alert(Some(name), Some("tenants"), summary, detail) })
 }
 
 /// The alert for the failing tenants of a template. If no tenant fails now but the last calls have failed, it is fading: it
@@ -47,7 +47,12 @@ pub(super) fn failing_tenants_alert(name: &str, health: &ResourceHealth<'_>) -> 
     if stopped > 0 {
         sentences.push(format!("Also, nothing is granted for {}.", plural(stopped, "tenant")));
     }
-    let alert = TENANTS_FAIL.alert(name, "tenants", format!("Tenants of {name} fail."), sentences.join(" "));
+    let alert = TENANTS_FAIL.alert(
+        Some(name),
+        Some("tenants"),
+        format!("Tenants of {name} fail."),
+        sentences.join(" "),
+    );
     Some(Alert { affected: failing.saturating_add(stopped), is_fading: failing == 0, ..alert })
 }
 

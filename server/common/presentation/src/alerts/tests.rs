@@ -164,7 +164,7 @@ fn a_flapping_condition_does_not_fire_a_new_alert_each_time_it_recurs() {
 #[test]
 fn every_outage_of_the_cluster_is_sent_after_two_healthy_minutes() {
     for outage in [kind::CLUSTER_DOWN, kind::DISK_FULL] {
-        let alerts = [outage.alert("", "", String::new(), String::new())];
+        let alerts = [outage.alert(None, None, String::new(), String::new())];
         let name = &alerts[0].kind;
         let mut poller = Poller::default();
         for _ in 0..3 {
@@ -464,7 +464,7 @@ fn an_alert_for_failing_proxy_calls_is_resolved_only_by_a_successful_call() {
 fn open_alerts_are_not_resolved_while_the_cluster_is_out_of_disk_space() {
     let mut poller = Poller::default();
     poller.poll_for_secs(60, &failing_tenant_alerts("GRANT_REVOKED", 1));
-    let full = kind::DISK_FULL.alert("", "disks", String::new(), String::new());
+    let full = kind::DISK_FULL.alert(None, Some("disks"), String::new(), String::new());
     assert_eq!(poller.poll_for_secs(600, &[full]), ["Firing disk_full"]);
 }
 
@@ -501,7 +501,7 @@ fn a_chat_message_fits_the_size_limit_of_its_service_without_truncating_an_alert
 fn the_manual_lists_every_kind_of_alert() {
     let page = include_str!("../../../../../docs/operating/alerts.md");
     for kind in kind::ALL {
-        let name = kind.alert("", "", String::new(), String::new()).kind;
+        let name = kind.alert(None, None, String::new(), String::new()).kind;
         assert!(page.contains(&format!("`{name}`")), "{name}");
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use tollgate_proto::v1::Alert;
 
 use super::{
-    kind::{Kind, NO_RESOURCE, RESTARTED},
+    kind::{Kind, RESTARTED},
     lifecycle::{Status, Step, Tracked},
     wording::plural,
 };
@@ -131,5 +131,5 @@ fn restart_notice(open_count: u64) -> Alert {
     };
     let detail =
         "All alerts from before its start are closed. An alert whose condition still holds is sent again.";
-    RESTARTED.alert(NO_RESOURCE, "sender", summary, detail.to_owned())
+    RESTARTED.alert(None, Some("sender"), summary, detail.to_owned())
 }
