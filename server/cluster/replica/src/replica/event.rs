@@ -7,15 +7,15 @@ use tollgate_limiter::{
     Acquire, CallOutcome, CircuitChange, Command, FailureCause, Nanos, PermitId, ResourceName,
 };
 
-use crate::{observer::Observation, storage::WriteBatch};
-
-use super::super::{
+use super::EstimateJob;
+use crate::{
     call::{Call, CallNumber, OpenCall, ReplicaError, Reply},
     handle::PeerEvent,
     machine::Machine,
     members::Members,
+    observer::Observation,
+    storage::WriteBatch,
 };
-use super::EstimateJob;
 
 /// Everything that can happen to a replica. `C` is the caller, to whom the reply goes.
 #[derive(Debug)]

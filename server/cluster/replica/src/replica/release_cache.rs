@@ -8,7 +8,7 @@ use tollgate_limiter::{
     Nanos, PermitId, Retries,
 };
 
-use super::super::entry::Entry;
+use crate::entry::Entry;
 
 /// The capacity of the cache of released permits. The cache is indexed by permit id modulo this number, so newer permits
 /// overwrite older permits. At the highest measured rates, a permit stays for 6 s.

@@ -9,8 +9,19 @@ const MOVED_AFTER_0_1: [(&str, &str); 3] = [
 
 /// The modules that moved after 0.5.0, each with its current path. A directive for a former parent, such as
 /// `tollgate_server=debug`, still applies to them.
-const MOVED_AFTER_0_5: [(&str, &str); 12] = [
+const MOVED_AFTER_0_5: [(&str, &str); 20] = [
     ("tollgate_proxy::parts::secret", "tollgate_net::secret"),
+    ("tollgate_replica::replica::apply", "tollgate_replica::replica::node::apply"),
+    (
+        "tollgate_replica::replica::leadership_transfer",
+        "tollgate_replica::replica::leader::membership::transfer",
+    ),
+    ("tollgate_replica::replica::leadership_transfer", "tollgate_replica::replica::role"),
+    ("tollgate_replica::replica::membership", "tollgate_replica::replica::leader::membership"),
+    ("tollgate_replica::replica::peer_events", "tollgate_replica::replica::node::peers"),
+    ("tollgate_replica::replica::propose", "tollgate_replica::replica::leader::proposing"),
+    ("tollgate_replica::replica::silence", "tollgate_replica::replica::leader::sessions"),
+    ("tollgate_replica::replica::snapshots", "tollgate_replica::replica::node::snapshots"),
     ("tollgate_server::accept", "tollgate_net::accept"),
     ("tollgate_server::alerts", "tollgate_alerts"),
     ("tollgate_server::cli::alerts", "tollgate_cli::alerts"),

@@ -1,0 +1,217 @@
+//! What the leader adds to applying a log entry: it replies to the callers, wakes the waiting queue, and runs the controller.
+//!
+//! Most of the limiter's results are sent as they are. The leader adds the facts that the limiter cannot know: how long a request has waited, how
+//! many requests wait ahead of a denied request, and the original result of a retried release.
+
+use raft::eraftpb::Entry as RaftEntry;
+use tollgate_control::Controller;
+use tollgate_limiter::{Command, CommandOutcome, CommandResult, Nanos};
+use tollgate_runtime::clock::ClockReading;
+
+use super::{Leader, proposing::Proposal};
+use crate::{
+    call::{MemberChange, MemberRefusal, OpenCall, Reply},
+    fatal::Fatal,
+    machine::Registered,
+    observer::Observation,
+    replica::{
+        CallSubject, Effect,
+        node::{
+            Node,
+            apply::{AppliedCommands, EntryKind},
+        },
+    },
+};
+
+impl<C> Leader<C> {
+    /// Applies a committed entry, which this leader or an earlier leader has proposed.
+    pub fn apply(
+        &mut self,
+        node: &mut Node<C>,
+        committed: &RaftEntry,
+        now: ClockReading,
+    ) -> Result<(), Fatal> {
+        match EntryKind::of(committed)? {
+            EntryKind::Empty => {
+                node.apply_empty(committed);
+                self.refuse_dropped_change(node, committed.index);
+            }
+            EntryKind::Commands => self.apply_commands(node, committed, now)?,
+            EntryKind::MembershipChange => node.apply_change(committed)?,
+        }
+        node.record_digest(committed.index)?;
+        // An entry of any kind may complete an earlier membership change.
+        self.finish_change(node, committed.index);
+        Ok(())
+    }
+
+    /// Applies an entry with limiter commands. If this leader proposed the entry, also replies to the callers.
+    fn apply_commands(
+        &mut self,
+        node: &mut Node<C>,
+        committed: &RaftEntry,
+        now: ClockReading,
+    ) -> Result<(), Fatal> {
+        // The leader still has the entries that it proposed, so it need not decode them.
+        let proposal = self.take_proposal(committed.index, committed.term);
+        let decoded;
+        let entry = match &proposal {
+            Some(proposal) => {
+                debug_assert_eq!(
+                    node.decode(committed).ok().as_ref(),
+                    Some(&proposal.entry),
+                    "the log entry must match the proposal with the same index and term"
+                );
+                &proposal.entry
+            }
+            None => {
+                decoded = node.decode(committed)?;
+                &decoded
+            }
+        };
+
+        let freed_capacity = self.freed_by(node, entry);
+        let log_version_before = node.machine.log_version();
+        let mut applied = node.apply_commands(committed, entry, now);
+        if node.machine.log_version() > log_version_before {
+            self.recheck_all_waiting();
+        }
+        self.report_to_queue(node, entry, &applied.results, &freed_capacity);
+
+        // Only the node that proposed the entry reports its calls, so that the metrics do not count them on every node.
+        if proposal.is_some() {
+            for observation in node.monitor.record_vendor_calls(entry, &applied.results, &node.releases) {
+                node.observe(observation);
+            }
+        }
+        if !node.is_old_entry(committed.index) {
+            report_circuits_and_uncounted_limits(node);
+        }
+        if let Some(proposal) = proposal {
+            self.reply_to_callers(node, proposal, &mut applied, now);
+            if let Some(late_permits) = node.monitor.record_late_permits(node.machine.limiter()) {
+                node.observe(late_permits);
+            }
+            self.run_controller(node);
+        }
+        node.finish_commands(applied);
+        Ok(())
+    }
+
+    /// Takes the proposal of the log entry with this index and term, if this leader made it.
+    fn take_proposal(&mut self, index: u64, term: u64) -> Option<Proposal<C>> {
+        if self.term != term || self.proposals.front()?.index != index {
+            return None;
+        }
+        self.proposals.pop_front()
+    }
+
+    /// Shows the log entry that was just applied to the controller. Its restrictions go into the next entry, ahead of the
+    /// requests that they may restrict.
+    fn run_controller(&mut self, node: &Node<C>) {
+        let restrictions = self.controller.observe(node.machine.limiter());
+        if restrictions.is_empty() {
+            return;
+        }
+        if node.disk_is_low {
+            // These restrictions never reach the log, so the controller must start again from those that are in force.
+            self.controller = Controller::default();
+            return;
+        }
+        self.command_queue.insert_restrictions(restrictions.into_iter().map(Command::from));
+        self.waiters.wake_now();
+    }
+
+    /// Sends each result of an applied proposal to the caller that waits for it. Takes the results out of `applied`.
+    fn reply_to_callers(
+        &mut self,
+        node: &mut Node<C>,
+        proposal: Proposal<C>,
+        applied: &mut AppliedCommands,
+        now: ClockReading,
+    ) {
+        let AppliedCommands { results, registered, .. } = applied;
+        let after = Nanos(now.monotonic.0.saturating_sub(proposal.proposed_at.0));
+        node.observe(Observation::Committed { commands: results.len() as u64, after });
+        self.waiters.wake_if_blocked_on_log();
+        node.effects.reserve(results.len());
+        let commands = proposal.entry.commands.into_iter().zip(proposal.calls);
+        // Box each result, because it is moved many times from here on.
+        for (mut result, (command, call)) in results.drain(..).map(Box::new).zip(commands) {
+            // The leader's own commands have no caller.
+            let Some(call) = call else { continue };
+            // A retried release may find that its first attempt has ended the permit. It then gets the result of that attempt.
+            if let Command::Release(release) = &command
+                && call.is_retry
+            {
+                *result = node.releases.result_for_retry(release.permit, *result);
+            }
+            self.finish_command(node, command, call, result, now);
+        }
+        for (registered, caller) in registered.drain(..).zip(proposal.registration_callers) {
+            if let Some(caller) = caller {
+                node.reply(caller, Ok(Reply::Changed(registration_result(registered))));
+            }
+        }
+    }
+
+    /// Sends the result of an applied command to its caller. A permit request may have been denied because an earlier log entry
+    /// took its capacity. If that request has wait time left, it returns to its position in the queue and gets no reply yet.
+    fn finish_command(
+        &mut self,
+        node: &mut Node<C>,
+        command: Command,
+        call: OpenCall<C>,
+        mut result: Box<CommandResult>,
+        now: ClockReading,
+    ) {
+        if let (Some(worker), Ok(CommandOutcome::Granted(grant))) = (&call.worker, &mut *result) {
+            // Track the permit, so that its slots can be freed if the worker's heartbeats stop.
+            self.bind_to_session(node, worker, grant, now.monotonic);
+        }
+        match (&*result, CallSubject::from_command(command)) {
+            (Ok(CommandOutcome::Denied(_)), CallSubject::Acquire(acquire))
+                if call.has_wait_left(now.monotonic) =>
+            {
+                let queue_time = node.queue_time(now);
+                self.requeue(node, acquire, call, queue_time);
+            }
+            (_, about) => self.send_result(node, call, result, about),
+        }
+    }
+
+    /// Sends the limiter's result to the caller of a command. A denial also says how many requests wait ahead.
+    pub fn send_result(
+        &mut self,
+        node: &mut Node<C>,
+        call: OpenCall<C>,
+        mut result: Box<CommandResult>,
+        about: CallSubject,
+    ) {
+        self.waiters.stop_tracking(&call);
+        if let (Ok(CommandOutcome::Denied(denial)), CallSubject::Acquire(acquire)) = (&mut *result, &about) {
+            denial.waiting_ahead = self.waiters.queue.waiting_ahead(acquire, denial, node.machine.limiter());
+        }
+        node.monitor.delays.record_result(&about, &result, &call);
+        let result = Ok(Reply::Command { result, waited: call.waited });
+        node.effects.push(Effect::Reply { caller: call.caller, result, about });
+    }
+}
+
+/// Reports the circuit breakers that the last applied entry opened or closed. Also reports limits that count nothing, such as a limit on
+/// LLM tokens whose calls state no amount.
+fn report_circuits_and_uncounted_limits<C>(node: &mut Node<C>) {
+    let changes = node.machine.limiter().circuit_changes().iter().cloned();
+    node.effects.extend(changes.map(|change| Effect::CircuitChanged(Box::new(change))));
+    for limit in node.machine.limiter().uncounted_limits().to_vec() {
+        node.observe(Observation::Uncounted(Box::new(limit)));
+    }
+}
+
+fn registration_result(registered: Registered) -> Result<MemberChange, MemberRefusal> {
+    match registered {
+        Registered::Recorded => Ok(MemberChange::Registered),
+        Registered::Differs(id) => Err(MemberRefusal::WipedData(id)),
+        Registered::NoMember(id) => Err(MemberRefusal::NotFound(id)),
+    }
+}

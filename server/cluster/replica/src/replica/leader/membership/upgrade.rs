@@ -1,0 +1,41 @@
+//! The leader's part of a rolling upgrade: it records the log versions that the members announce, and switches to the highest common version.
+
+use tollgate_limiter::LogVersion;
+
+use crate::{
+    entry::Registration,
+    replica::{leader::Leader, node::Node},
+};
+
+impl<C> Leader<C> {
+    /// Advances a rolling upgrade. Once all members support a higher log version, requests a log entry, which
+    /// switches to that version. Also records each member's announced version in the replicated state.
+    pub fn advance_upgrade(&mut self, node: &Node<C>) {
+        let can_upgrade = node.common_log_version() > node.machine.log_version();
+        let new_announcements = unrecorded_announcements(node);
+
+        // Wait until no proposal is pending, because a pending log entry may already record the new versions.
+        if self.is_idle() && self.registrations.is_empty() {
+            self.needs_entry |= can_upgrade;
+            // No caller waits for a reply to these registrations.
+            self.registrations.extend(new_announcements.into_iter().map(|registration| (registration, None)));
+        }
+    }
+}
+
+/// Returns a registration for each member whose announced log version differs from the version in the replicated state.
+fn unrecorded_announcements<C>(node: &Node<C>) -> Vec<Registration> {
+    if node.machine.log_version() < LogVersion::MEMBER_VERSIONS_ARE_RECORDED {
+        return Vec::new();
+    }
+    let mut registrations = Vec::new();
+    for member in node.machine.members().by_id.values() {
+        if let Some(announced) = node.announced_log_version(member.id)
+            && member.log_version != Some(announced)
+            && let Some(incarnation) = member.incarnation
+        {
+            registrations.push(Registration { id: member.id, incarnation, log_version: Some(announced) });
+        }
+    }
+    registrations
+}

@@ -1,0 +1,69 @@
+//! Plans, which estimate how long some work will take. They are computed on another thread from a copy of the state, because they
+//! take much longer than anything else that the replica does.
+
+use std::collections::BTreeSet;
+
+use tollgate_limiter::{Limiter, Priority, QueuedAhead, Stamp, Work};
+use tollgate_queue::{ConsumerWaiting, QueueTime};
+
+use super::Leader;
+use crate::{
+    call::Reply,
+    replica::{Effect, node::Node},
+};
+
+/// The inputs of an estimate of how long some work will take. Its copy of the limiter is cheap, because it shares unchanged data
+/// with the original.
+#[derive(Debug)]
+pub struct EstimateJob {
+    limiter: Limiter,
+    stamp: Stamp,
+    work: Work,
+    /// The requests that already wait, and would be served before the work.
+    ahead: Vec<QueuedAhead>,
+}
+
+impl EstimateJob {
+    /// Computes how long the work would take under the limits. Takes up to some tens of milliseconds.
+    pub fn run(&self) -> Reply {
+        Reply::Estimate(Box::new(self.limiter.estimate(self.stamp, &self.work, &self.ahead)))
+    }
+}
+
+impl<C> Leader<C> {
+    /// Asks the driver to estimate in the background how long `work` would take, on a copy of the current state.
+    pub fn plan(&mut self, node: &mut Node<C>, work: Work, queue_time: QueueTime, caller: C) {
+        let limiter = node.machine.limiter().clone();
+        let ahead = self.waiting_ahead(&work, queue_time);
+        let planning = Box::new(EstimateJob { limiter, stamp: queue_time.stamp, work, ahead });
+        node.effects.push(Effect::Plan { planning, caller });
+    }
+
+    fn waiting_ahead(&self, work: &Work, queue_time: QueueTime) -> Vec<QueuedAhead> {
+        let resources: BTreeSet<_> = work.steps.iter().map(|step| &step.resource).collect();
+        let mut ahead = Vec::new();
+        for resource in resources {
+            for waiting in self.waiters.queue.figures(resource, queue_time).consumers {
+                let requests = count_served_before(&waiting, work.priority);
+                if requests > 0 {
+                    ahead.push(QueuedAhead {
+                        resource: resource.clone(),
+                        consumer: waiting.consumer,
+                        requests,
+                    });
+                }
+            }
+        }
+        ahead
+    }
+}
+
+/// Returns how many of a consumer's waiting requests would be served before a new request with this priority.
+fn count_served_before(waiting: &ConsumerWaiting, priority: Priority) -> u64 {
+    let ConsumerWaiting { high, medium, low, .. } = waiting;
+    match priority {
+        Priority::High => *high,
+        Priority::Medium => high + medium,
+        Priority::Low => high + medium + low,
+    }
+}

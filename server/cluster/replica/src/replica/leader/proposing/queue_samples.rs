@@ -1,0 +1,45 @@
+//! Writes the lengths of the waiting queues to the log, so that the [history](tollgate_history) has them on every node.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use tollgate_history::QueueLength;
+use tollgate_limiter::{ClusterTime, LogVersion};
+use tollgate_runtime::clock::ClockReading;
+
+use crate::replica::{leader::Leader, node::Node};
+
+/// The maximum number of resources whose queue length is sampled in one log entry. The usage history tracks this many resources
+/// individually.
+const QUEUES_SAMPLED_MAX: usize = 128;
+
+impl<C> Leader<C> {
+    /// Makes an idle leader propose a log entry when it is time to record the queue lengths for the history. The lengths are
+    /// normally added to an entry that grants permits, but there may be no such entry while all requests wait.
+    pub fn sample_queues_if_due(&mut self, node: &Node<C>, now: ClockReading) {
+        self.needs_entry |= self.is_idle()
+            && !self.queue_lengths_due(node, node.machine.log_version(), node.stamp(now).cluster).is_empty();
+    }
+
+    /// Returns the lengths of the longest waiting queues, if it is time to record them for the history. Returns an empty list if
+    /// it is not, or if a proposed log entry already records them.
+    pub fn queue_lengths_due(
+        &self,
+        node: &Node<C>,
+        log_version: LogVersion,
+        now: ClusterTime,
+    ) -> Vec<QueueLength> {
+        let is_due = log_version >= LogVersion::HISTORY && node.machine.history().is_queue_sample_due(now);
+        if !is_due || self.proposals.iter().any(|proposal| !proposal.entry.queues.is_empty()) {
+            return Vec::new();
+        }
+        // The queues of a template's instances count as one queue.
+        let mut lengths = BTreeMap::new();
+        for (resource, waiting) in self.waiters.queue.longest(usize::MAX) {
+            *lengths.entry(node.machine.limiter().series_name(resource)).or_default() += waiting;
+        }
+        let mut lengths: Vec<(_, u64)> = lengths.into_iter().collect();
+        lengths.sort_by_key(|(_, waiting)| Reverse(*waiting));
+        let longest = lengths.into_iter().take(QUEUES_SAMPLED_MAX);
+        longest.map(|(resource, waiting)| QueueLength { resource: resource.clone(), waiting }).collect()
+    }
+}

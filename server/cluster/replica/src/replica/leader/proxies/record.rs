@@ -1,0 +1,70 @@
+//! Builds and reads the log's record of a proxy.
+//!
+//! The record lists the proxy's upstreams (the vendor APIs that it serves). If an upstream has a *backlog* of unfinished deferred
+//! calls, the record also names the database that holds them. For example, a proxy crashes while calls to `crm` wait in store 7.
+//! That backlog is *stranded* until a running proxy reports that it serves `crm` from store 7.
+
+use std::collections::BTreeSet;
+
+use tollgate_limiter::ResourceName;
+
+use crate::{call::ProxyUpstream, entry::WatchedProxy};
+
+/// Identifies a database of deferred calls. Several proxies can share a store.
+pub type StoreId = u64;
+
+/// An upstream's resource, and the store that holds its backlog. The store is `None` if there is no backlog to watch.
+pub type WatchedUpstream = (ResourceName, Option<StoreId>);
+
+/// Builds the log's record of a proxy. If the proxy is not expected to run, only upstreams with a backlog are kept.
+/// Returns `None` if nothing is left to watch.
+pub fn build_record(
+    upstreams: impl Iterator<Item = WatchedUpstream>,
+    is_expected_to_run: bool,
+    problems: Vec<ProxyUpstream>,
+) -> Option<WatchedProxy> {
+    let upstreams: Vec<_> = upstreams.filter(|(_, store)| is_expected_to_run || store.is_some()).collect();
+    if upstreams.is_empty() && problems.is_empty() {
+        return None;
+    }
+    Some(WatchedProxy { upstreams, stays: is_expected_to_run, problems })
+}
+
+/// Returns the upstream's resource, paired with its store's id if it has a backlog.
+pub fn with_backlog_store(upstream: &ProxyUpstream) -> WatchedUpstream {
+    let backlog = upstream.deferred.as_ref().filter(|calls| calls.waiting > 0);
+    (upstream.resource.clone(), backlog.map(|calls| calls.store))
+}
+
+/// Lists all resources of a silent proxy. A resource is paired with its store's id if it has a backlog that no running proxy
+/// serves, and otherwise with `None`.
+pub fn with_stranded_stores(
+    proxy: &WatchedProxy,
+    served_backlogs: &BTreeSet<(ResourceName, StoreId)>,
+) -> impl Iterator<Item = WatchedUpstream> {
+    let upstreams = proxy.upstreams.iter();
+    upstreams.map(|(resource, store)| {
+        let unserved = store.filter(|store| !served_backlogs.contains(&(resource.clone(), *store)));
+        (resource.clone(), unserved)
+    })
+}
+
+/// Lists the upstreams at which a silent proxy is missed, each with the problem that operators see.
+pub fn abandoned_upstreams(
+    proxy: &WatchedProxy,
+    served_backlogs: &BTreeSet<(ResourceName, StoreId)>,
+    is_wanted: &impl Fn(&ResourceName) -> bool,
+) -> Vec<ProxyUpstream> {
+    let mut upstreams = Vec::new();
+    for (resource, store) in with_stranded_stores(proxy, served_backlogs) {
+        let problem = match store {
+            Some(_) => "BACKLOG_STRANDED",
+            None if proxy.stays => "GONE",
+            None => continue,
+        };
+        if is_wanted(&resource) {
+            upstreams.push(ProxyUpstream { problem: problem.to_owned(), ..ProxyUpstream::idle(resource) });
+        }
+    }
+    upstreams
+}

@@ -1,0 +1,111 @@
+//! The statistics that the leader adds to those of the limiter when it answers a query: waiting requests and recent delays.
+
+use std::collections::BTreeMap;
+
+use tollgate_limiter::{ConsumerFigures, Limiter, Nanos, ResourceName, ResourceUsage};
+use tollgate_queue::{ConsumerWaiting, QueueTime, WaitingQueue};
+
+use super::Monitor;
+use crate::call::{Blocked, Delays, QueueSummary};
+
+/// The maximum number of consumers listed in a resource's usage. Consumers that use the resource come before consumers that only
+/// wait.
+const CONSUMERS_MAX: usize = 1_000;
+
+impl Monitor {
+    /// Returns the current and recent delays of all resources. The cost does not grow with the number of idle resources.
+    pub fn delays_by_resource<T>(
+        &self,
+        queue: &WaitingQueue<T>,
+        queue_time: QueueTime,
+    ) -> BTreeMap<ResourceName, Delays> {
+        let mut delays = BTreeMap::new();
+        for (resource, _) in queue.by_priority(queue_time) {
+            delays.insert(resource.clone(), waiting_now(queue, resource));
+        }
+        for (resource, recent) in self.delays.iter() {
+            delays.entry(resource.clone()).or_default().merge(recent);
+        }
+        delays
+    }
+
+    /// Returns the current and recent delays of one resource.
+    pub fn delays_of<T>(&self, name: &ResourceName, queue: &WaitingQueue<T>) -> Delays {
+        let mut delays = waiting_now(queue, name);
+        for (resource, recent) in self.delays.iter() {
+            if resource == name {
+                delays.merge(recent);
+            } else if name.is_template_for(resource) {
+                // A template also shows the waiting times of its instances.
+                delays.merge_times(recent);
+            }
+        }
+        delays
+    }
+}
+
+/// Returns a summary for each resource that has waiting requests.
+pub fn queue_summaries<T>(queue: &WaitingQueue<T>, queue_time: QueueTime) -> Vec<QueueSummary> {
+    let mut queues = Vec::new();
+    for (resource, by_priority) in queue.by_priority(queue_time) {
+        queues.push(QueueSummary {
+            resource: resource.clone(),
+            waiting: by_priority.iter().map(|waiting| waiting.requests).sum(),
+            oldest_wait: by_priority.iter().map(|waiting| waiting.oldest).fold(Nanos::ZERO, Nanos::max),
+        });
+    }
+    queues
+}
+
+/// Adds the waiting requests to the usage that the limiter computed.
+pub fn add_waiting<T>(
+    usage: &mut ResourceUsage,
+    queue: &WaitingQueue<T>,
+    limiter: &Limiter,
+    queue_time: QueueTime,
+) {
+    let waiting = queue.figures(&usage.stored.resource.name, queue_time);
+    usage.waiting = waiting.total;
+    for consumer in waiting.consumers {
+        add_consumer(usage, consumer, limiter);
+    }
+    usage.consumers.truncate(CONSUMERS_MAX);
+}
+
+fn add_consumer(usage: &mut ResourceUsage, waiting: ConsumerWaiting, limiter: &Limiter) {
+    let ConsumerWaiting { consumer, high, medium, low, oldest } = waiting;
+    let waiting = [low, medium, high];
+    let oldest_wait = Some(oldest);
+    match usage.consumers.iter_mut().find(|figures| figures.consumer == consumer) {
+        Some(figures) => {
+            figures.waiting = waiting;
+            figures.oldest_wait = oldest_wait;
+        }
+        None => {
+            let budget = limiter.budget(&usage.stored.resource.name, &consumer);
+            let budget = budget.map(|budget| budget.name.clone());
+            usage.consumers.push(ConsumerFigures {
+                consumer,
+                budget,
+                waiting,
+                oldest_wait,
+                uses: Vec::new(),
+            });
+        }
+    }
+}
+
+/// Counts the requests that currently wait for a resource, by consumer and by the obstacle that blocks them.
+fn waiting_now<T>(queue: &WaitingQueue<T>, name: &ResourceName) -> Delays {
+    let mut delays = Delays::default();
+    for (consumer, obstacle, waiting) in queue.blocked(name) {
+        delays.add(Blocked {
+            consumer: consumer.clone(),
+            by: obstacle.into(),
+            waiting,
+            denied: 0,
+            turned_away: 0,
+        });
+    }
+    delays
+}

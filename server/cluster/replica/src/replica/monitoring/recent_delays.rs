@@ -1,0 +1,117 @@
+//! Records the waits, denials and call times of the last minutes. They are only in the leader's memory.
+
+use std::collections::BTreeMap;
+
+use tollgate_limiter::{
+    Acquire, AdvertisedLimit, CallOutcome, CommandOutcome, CommandResult, Nanos, ResourceName,
+};
+
+use crate::{
+    call::{Blocked, Blocker, Delays, OpenCall},
+    replica::{CallSubject, EndedVendorCall},
+};
+
+/// The figures cover the current period and the one before it, so at most five minutes.
+const PERIOD: Nanos = Nanos::from_secs(150);
+
+/// The most resources that are recorded in one period.
+const RESOURCES_MAX: usize = 1_000;
+
+#[derive(Debug, Default)]
+pub struct RecentDelays {
+    current: BTreeMap<ResourceName, Delays>,
+    previous: BTreeMap<ResourceName, Delays>,
+    period_began: Nanos,
+}
+
+impl RecentDelays {
+    /// Begins the next period if it is due.
+    pub fn tick(&mut self, now: Nanos) {
+        if now.saturating_sub(self.period_began) >= PERIOD {
+            self.previous = std::mem::take(&mut self.current);
+            self.period_began = now;
+        }
+    }
+
+    /// Records how long a granted request waited, or why a request was denied. A retry that gets the permit of its earlier
+    /// attempt is not counted.
+    pub fn record_result<C>(&mut self, about: &CallSubject, result: &CommandResult, call: &OpenCall<C>) {
+        let CallSubject::Acquire(acquire) = about else { return };
+        match result {
+            Ok(CommandOutcome::Granted(grant)) if !grant.replayed => {
+                let Some(resource) = about.resource(grant.alternative) else { return };
+                self.update(resource, |delays| delays.waits.add(call.waited));
+                for blocked in self.blocked_in_both_periods(resource) {
+                    blocked.turned_away = 0;
+                }
+            }
+            Ok(CommandOutcome::Denied(denial)) => {
+                let Some(resource) = about.resource(denial.alternative) else { return };
+                let by = Blocker::from(denial);
+                let turned_away = match by {
+                    Blocker::Limit(_) if call.asks_again() => 0,
+                    // A timeout counts twice, because the caller's next request takes back one denial.
+                    Blocker::Limit(_) if call.may_wait() => 2,
+                    Blocker::Limit(_) => 1,
+                    _ => 0,
+                };
+                let blocked =
+                    Blocked { consumer: acquire.consumer.clone(), by, waiting: 0, denied: 1, turned_away };
+                self.update(resource, |delays| delays.add(blocked));
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes back one denial of a consumer that is now ready to wait, because the proxy asks without waiting before it joins the
+    /// queue.
+    pub fn record_readiness_to_wait(&mut self, acquire: &Acquire) {
+        let mut all = self.blocked_in_both_periods(&acquire.resource);
+        if let Some(blocked) =
+            all.find(|blocked| blocked.turned_away > 0 && blocked.consumer == acquire.consumer)
+        {
+            blocked.turned_away -= 1;
+        }
+    }
+
+    /// Records how long a vendor call held its permit, unless the call was never sent or its outcome is unknown.
+    pub fn record_call(&mut self, call: &EndedVendorCall) {
+        if let Some(held_for) = call.held_for
+            && !matches!(call.outcome, CallOutcome::NotSent | CallOutcome::Unknown)
+        {
+            self.update(&call.resource, |delays| delays.calls.add(held_for));
+        }
+    }
+
+    pub fn record_late_permit(&mut self, resource: &ResourceName, age: Nanos) {
+        self.update(resource, |delays| delays.late_permits.add(age));
+    }
+
+    pub fn record_advertised_limit(&mut self, resource: &ResourceName, limit: AdvertisedLimit) {
+        self.update(resource, |delays| delays.advertised_limit = Some(limit));
+    }
+
+    pub fn forget(&mut self, resource: &ResourceName) {
+        self.current.remove(resource);
+        self.previous.remove(resource);
+    }
+
+    /// The records of both periods, so a resource can appear twice.
+    pub fn iter(&self) -> impl Iterator<Item = (&ResourceName, &Delays)> {
+        self.current.iter().chain(&self.previous)
+    }
+
+    fn blocked_in_both_periods(&mut self, resource: &ResourceName) -> impl Iterator<Item = &mut Blocked> {
+        let periods = self.current.get_mut(resource).into_iter().chain(self.previous.get_mut(resource));
+        periods.flat_map(|delays| &mut delays.blocked)
+    }
+
+    /// Updates the current figures of a resource. Ignores a new resource once the period has `RESOURCES_MAX` of them.
+    fn update(&mut self, resource: &ResourceName, update: impl FnOnce(&mut Delays)) {
+        if let Some(delays) = self.current.get_mut(resource) {
+            update(delays);
+        } else if self.current.len() < RESOURCES_MAX {
+            update(self.current.entry(resource.clone()).or_default());
+        }
+    }
+}
