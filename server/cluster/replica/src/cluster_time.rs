@@ -31,8 +31,6 @@
 //! entry carries, to the lower median now. So neither one wrong clock nor a delayed reading creates time, and with it quota.
 //!
 //! The leader proposes nothing until it knows both medians. Without the upper one, the next outage would seem to begin too early.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 mod peer_clock;
 

@@ -20,13 +20,13 @@ pub const COMMANDS_MAX: u64 = 4_096;
 /// The size at which a log entry accepts no more commands. This keeps it well below the size limit of a message.
 pub const BYTES_FULL: usize = 512 << 10;
 
-/// Records the random number that identifies a member's data directory (its incarnation), on first contact with that member.
+/// Records a member's [`Incarnation`], on first contact with that member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Registration {
     /// The member's id.
     #[n(0)]
     pub id: NodeId,
-    /// The random number that identifies the member's data directory.
+    /// The member's incarnation.
     #[n(1)]
     pub incarnation: Incarnation,
     /// The highest log version that the member supports. Recorded since [`LogVersion::MEMBER_VERSIONS_ARE_RECORDED`].

@@ -50,7 +50,7 @@ const FIGURES_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum PeerEvent {
     /// A decoded Raft message. The transport has checked its sender.
     Message(Box<Message>),
-    /// A peer's periodic status report.
+    /// A *beat*: a peer's periodic report of its clock, digest, disk state and log version.
     Beat {
         /// The peer.
         from: NodeId,

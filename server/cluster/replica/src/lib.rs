@@ -3,6 +3,8 @@
 //! All decisions are made by synchronous code. A [`replica::Replica`] takes events and returns effects. It reads no clock and
 //! does no I/O, so a simulation can run it from a seed. Async code stops at [`handle::ReplicaHandle`].
 //!
+//! A *call* in this crate is a request to the cluster, and a *vendor call* is a request to a vendor. A *token* is one of Tollgate's own access tokens. The type parameter `C` is always the *caller* to which a reply goes: a reply channel in a real node, or a number in tests. The limiter's model defines teams, templates and their instances, restrictions and log versions.
+//!
 //! The path of a call:
 //!
 //! 1. [`call`] defines the calls, their replies, and the rejections. [`handle`] puts a call into the bounded queue of the

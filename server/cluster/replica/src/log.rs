@@ -5,8 +5,6 @@
 //!
 //! The retained entries begin after `compacted_index`. Those up to `snapshot_index` are the *tail*: the snapshot covers them,
 //! but they are kept for followers that are slightly behind.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::VecDeque;
 

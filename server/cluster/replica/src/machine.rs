@@ -378,7 +378,6 @@ impl Machine {
     }
 
     /// Records a member's data directory and its highest log version, unless the member is known to have another directory.
-    /// An `incarnation` is the random id of a data directory.
     fn register(&mut self, registration: &Registration) -> Registered {
         let Registration { id, incarnation, log_version } = *registration;
         let Some(known) = self.members.by_id.get(&id) else { return Registered::NoMember(id) };

@@ -28,7 +28,7 @@ pub struct Member {
     /// host:port for metrics and health; may be empty.
     #[n(3)]
     pub http_address: String,
-    /// The random number that identifies the node's data directory, known after the first contact with the node.
+    /// The node's incarnation, known after the first contact with the node.
     #[n(4)]
     pub incarnation: Option<Incarnation>,
     /// The highest log version that the node last announced. Recorded since [`LogVersion::MEMBER_VERSIONS_ARE_RECORDED`].
@@ -52,7 +52,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// Returns the member whose data directory is identified by the random number `incarnation`.
+    /// Returns the member with this incarnation.
     pub fn with_incarnation(&self, incarnation: Option<Incarnation>) -> Option<&Member> {
         self.by_id.values().find(|member| incarnation.is_some() && member.incarnation == incarnation)
     }

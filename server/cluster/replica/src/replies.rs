@@ -3,8 +3,6 @@
 //!
 //! Every call ends in exactly one way: its caller either takes the reply or stops waiting. If the caller stops waiting, the call
 //! is cancelled through its [`CancellationHandler`], and any permit that was still granted is given back.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 mod delivery;
 

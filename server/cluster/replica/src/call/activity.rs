@@ -1,7 +1,6 @@
 //! State that only the leader knows, because it is not in the log: waiting requests, running proxies, and its free disk space.
 //!
-//! An *upstream* is a vendor API that a proxy serves. A *template*, such as `crm/*`, defines many resources at once. Each
-//! matching resource, such as `crm/acme` for the tenant `acme`, is an *instance* of the template.
+//! An *upstream* is a vendor API that a proxy serves.
 
 use std::collections::BTreeMap;
 
@@ -175,7 +174,7 @@ pub struct ProxyUpstream {
     /// The calls that failed in the last minute.
     #[cbor(n(7), default)]
     pub failures: FailedCalls,
-    /// The upstream's deferred calls, which the proxy sends later. `None` if it has no *store* (database) for them.
+    /// The upstream's deferred calls. `None` if it has no store for them.
     #[n(8)]
     pub deferred: Option<Box<super::DeferredCalls>>,
     /// The number of the template's tenants that cannot get an OAuth access token.

@@ -6,7 +6,7 @@
 use minicbor::{Decode, Encode};
 use tollgate_limiter::{Nanos, ResourceName};
 
-/// The deferred calls of one upstream (a vendor API that a proxy serves) in one store.
+/// The deferred calls of one upstream in one store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DeferredCalls {
     /// The store's random id.

@@ -1,7 +1,5 @@
 //! The calls that a replica accepts, with their replies and errors. They pass through the replica's handle, and over the stream
 //! on which a follower forwards calls to the leader. Like log entries, they are encoded by `minicbor` with numbered fields.
-//!
-//! A *call* here is a request to the cluster, not to a vendor. A *token* is one of Tollgate's own access tokens.
 
 mod activity;
 mod deferred;
@@ -78,7 +76,7 @@ pub enum Call {
         /// The member's id.
         #[n(0)]
         id: NodeId,
-        /// The incarnation of the member's data directory: the random number that identifies the directory.
+        /// The member's [incarnation](crate::members::Incarnation).
         #[n(1)]
         incarnation: u64,
     },
@@ -299,7 +297,7 @@ impl Call {
             self.without_token_mut()
             && acquire.request_id.is_none()
         {
-            // Each team (group of tokens) has its own namespace of request ids.
+            // Each team has its own namespace of request ids.
             let id = match acquire.team {
                 Some(team) => generate_id().of_team(team),
                 None => generate_id(),

@@ -130,7 +130,7 @@ pub enum MemberChange {
     /// Leadership was transferred to the given node.
     #[n(2)]
     Transferred(#[n(0)] NodeId),
-    /// The random number that identifies the member's data directory (its incarnation) was recorded.
+    /// The member's incarnation was recorded.
     #[n(3)]
     Registered,
 }

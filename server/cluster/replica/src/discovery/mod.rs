@@ -1,8 +1,7 @@
 //! How a node with an empty disk, a [`Newcomer`], gets its id: it founds a cluster with its peers, or joins an existing cluster.
 //! This module does no I/O, so the server and the simulator run the same protocol and only deliver its messages.
 //!
-//! A newcomer queries all configured peers, in rounds. Its data directory is identified by a random number, the *incarnation*,
-//! and the cluster binds every node id to one incarnation. A newcomer takes an id only if the member list shows its own
+//! A newcomer queries all configured peers, in rounds. The cluster binds every node id to one [incarnation](crate::members::Incarnation). A newcomer takes an id only if the member list shows its own
 //! incarnation at its own address. No vote was ever cast under that id, because this directory has never had an id.
 //!
 //! A directory without an id may be a copy, for example from a machine image. So it gets a new incarnation at each start, which
@@ -60,7 +59,7 @@ pub enum DiscoveryResponse {
     /// The node has no id yet.
     #[n(0)]
     Empty {
-        /// The node's addresses, and the random number that identifies its data directory.
+        /// The node's addresses and incarnation.
         #[n(0)]
         node: Member,
         /// The node's configured peers, sorted.

@@ -5,8 +5,6 @@
 //!
 //! * Joining: learn the leader's address, ask the leader for an id, and find that id in a peer's member list.
 //! * Founding: find that all peers are *empty* (have no id), and confirm in the next round that they have not changed.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +22,7 @@ type RoundAnswers = BTreeMap<String, Result<DiscoveryResponse, String>>;
 /// A node without an id.
 #[derive(Clone, Debug)]
 pub struct Newcomer {
-    /// This node's addresses and incarnation (the random id of its data directory).
+    /// This node's addresses and incarnation.
     this: Member,
     peers: Vec<String>,
     /// The addresses outside `peers` from which a cluster member has contacted this node.

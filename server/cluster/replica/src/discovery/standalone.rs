@@ -3,8 +3,6 @@
 //! Either its cluster is about to grow, or the node was started once before it got its real configuration. If it has no resources
 //! or tokens, it discards its cluster and becomes a [`Newcomer`](super::Newcomer). Otherwise it serves requests, unless a peer
 //! belongs to another cluster that is in use, which means that it has data or several members.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -81,7 +79,7 @@ pub struct ConflictingClusters {
 }
 
 impl ConflictingClusters {
-    /// Creates an empty set for this node. `own_incarnation` is the random number that identifies this node's data directory.
+    /// Creates an empty set for this node.
     pub fn new(own_incarnation: Incarnation) -> ConflictingClusters {
         ConflictingClusters { own_incarnation, addresses: BTreeSet::new() }
     }

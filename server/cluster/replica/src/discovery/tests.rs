@@ -1,5 +1,4 @@
-//! Tests how nodes with empty disks found (create) or join a cluster. A node has a host name, and an *incarnation* that
-//! identifies its data directory. For example, `newcomer("a", 11)` is `newcomer("a", 10)` after its disk was wiped.
+//! Tests how nodes with empty disks found (create) or join a cluster. A node has a host name, and an incarnation. For example, `newcomer("a", 11)` is `newcomer("a", 10)` after its disk was wiped.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Logs when circuit breakers open or close. A template, such as `crm/*`, can have thousands of resources (its instances), and a
+//! Logs when circuit breakers open or close. A template can have thousands of instances, and a
 //! vendor's outage opens all their circuits. So only the first few changes are logged, and the rest are counted.
 
 use std::collections::BTreeMap;

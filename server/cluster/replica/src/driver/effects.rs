@@ -96,7 +96,6 @@ impl Effects {
             Effect::CircuitChanged(change) => {
                 self.circuit_log.record(&change, limiter.template_of(&change.resource), clock::monotonic())
             }
-            // A beat is this node's status report to its peers.
             Effect::Beat { index, digest, disk_is_low } => self.peers.beat(index, digest, disk_is_low),
             // The permit never reached its client, so ask the leader to free it.
             Effect::GiveBack(permit) => self.peers.give_back(permit),

@@ -2,8 +2,7 @@
 //! identity of the other. Nothing here does I/O, so the server and the simulator share it.
 //!
 //! A node whose disk was wiped has forgotten its votes and the entries that it acknowledged. If it took part under its old id, a
-//! quorum could lose acknowledged permits. So every data directory gets a random number when it is created, its *incarnation*,
-//! and the cluster records each member's incarnation. A node that returns with a different incarnation is rejected permanently.
+//! quorum could lose acknowledged permits. So the cluster records each member's [incarnation](crate::members::Incarnation). A node that returns with a different incarnation is rejected permanently.
 //!
 //! A cluster that is founded again keeps its name, its addresses and often its ids. So each founding has a random identity too,
 //! and nodes of different foundings reject each other. [`PeerRejections`] decides which of them stops.
@@ -11,8 +10,6 @@
 //! An unknown caller is *not* rejected. This node may have been down while the caller was added, and may need that very caller to
 //! catch up (Ongaro, "Consensus: Bridging Theory and Practice", 4.1: servers accept requests from servers that are not in their
 //! configuration).
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 mod rejections;
 
@@ -33,7 +30,7 @@ pub struct Introduction {
     pub founding: Option<Founding>,
     /// The node's id.
     pub node: NodeId,
-    /// The random number that identifies the node's data directory.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
     /// The host:port of the node's `PeerService`.
     pub address: String,

@@ -2,8 +2,6 @@
 //!
 //! One rejection is not enough, because the rejecting peer may itself have the wrong disk. A node stops only if
 //! a majority of the cluster's members, and at least two, reject it at the same time.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,7 +17,7 @@ use crate::{
     storage::WriteBatch,
 };
 
-/// Everything that can happen to a replica. `C` is the caller, to whom the reply goes.
+/// Everything that can happen to a replica.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most events are calls")]
 pub enum Event<C> {
@@ -80,7 +80,7 @@ pub enum Effect<C> {
     Observe(Observation),
     /// A log entry opened or closed a resource's circuit breaker while this node was the leader.
     CircuitChanged(Box<CircuitChange>),
-    /// Send this node's status report to its peers.
+    /// Send this node's [beat](PeerEvent::Beat) to its peers.
     Beat {
         /// The index of the last applied log entry.
         index: u64,

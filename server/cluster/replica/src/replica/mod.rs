@@ -60,7 +60,7 @@ pub const MESSAGE_BYTES: u64 = 1 << 20;
 pub struct ReplicaConfig {
     /// This node.
     pub id: NodeId,
-    /// The random number that identifies this node's data directory.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
     /// The log size at which a snapshot is taken and the log is compacted.
     pub snapshot_log_bytes: u64,
@@ -72,8 +72,7 @@ pub struct ReplicaConfig {
     pub seed: Option<u64>,
 }
 
-/// One node's part of the Raft group. `C` identifies the caller that a reply goes to: a reply channel in a real node, or a number
-/// in tests.
+/// One node's part of the Raft group.
 pub struct Replica<C> {
     node: Node<C>,
     /// `None` unless this node is the Raft leader.

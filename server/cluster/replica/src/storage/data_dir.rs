@@ -36,7 +36,7 @@ pub const ADMINISTRATOR_TOKEN: &str = "administrator.token";
 const BEGUN: &str = "begun";
 /// The file that stores [`Admission::founders`], in case the node crashes after taking its id and before writing its log.
 const FOUNDERS: &str = "founders";
-/// An empty marker file that stops the directory's random id from changing at restarts. It is created once a new cluster may
+/// An empty marker file that stops the directory's incarnation from changing at restarts. It is created once a new cluster may
 /// count on this node as a founder. See [`persist_incarnation`].
 const CONFIRMED: &str = "confirmed";
 
@@ -50,7 +50,7 @@ pub struct Identity {
     pub cluster: String,
     /// The node, or [`NO_ID`].
     pub node: NodeId,
-    /// The random number that identifies this directory. While the node has no id, the number changes each time the directory is
+    /// This directory's incarnation. While the node has no id, it changes each time the directory is
     /// opened, until [`persist_incarnation`] is called.
     pub incarnation: Incarnation,
 }
@@ -216,8 +216,8 @@ pub(super) fn write_atomically_with(
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Makes the random number that identifies a data directory (its incarnation) survive restarts. Otherwise a directory without a
-/// node id gets a new number each time that it is opened.
+/// Makes a data directory's incarnation survive restarts. Otherwise a directory without a
+/// node id gets a new incarnation each time that it is opened.
 pub fn persist_incarnation(path: &Path) -> Result<(), DataDirError> {
     let confirmed = path.join(CONFIRMED);
     write_atomically(&confirmed, &[]).map_err(io_error(&confirmed))
@@ -280,7 +280,7 @@ fn create_identity(path: &Path, cluster: &str, node: NodeId) -> Result<Identity,
     write_new_identity(path, cluster, node)
 }
 
-/// Writes the identity file, with a new random number (incarnation) that identifies the directory.
+/// Writes the identity file, with a new incarnation.
 fn write_new_identity(path: &Path, cluster: &str, node: NodeId) -> Result<Identity, DataDirError> {
     let identity = Identity { cluster: cluster.to_owned(), node, incarnation: rand::random() };
     let identity_path = path.join(IDENTITY);

@@ -4,8 +4,6 @@
 //! After the first write, a durable *marker* records that the log has begun. It distinguishes a lost log from a new one.
 //!
 //! The same code runs on a real disk, and on a simulated disk that injects realistic faults.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use tollgate_limiter::seeded_bug;
 

@@ -253,7 +253,7 @@ fn a_second_concurrent_membership_change_is_rejected() {
     );
 }
 
-/// An incarnation identifies a node's data directory. A different incarnation for the same node means that its data was wiped.
+/// A different incarnation for the same node means that its data was wiped.
 #[test]
 fn a_member_that_registers_again_with_a_wiped_data_directory_is_refused() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);

@@ -1,6 +1,6 @@
 //! Teams that share a resource: each team can access only its own permits and results.
 //!
-//! A team is a group of access tokens. A result is a cached vendor response, which requests with the same coalesce key share.
+//! A result is a cached vendor response, which requests with the same coalesce key share.
 
 use tollgate_limiter::*;
 use tollgate_replica::call::{Call, Reply};

@@ -1,4 +1,4 @@
-//! Tests rolling upgrades. The log version determines how log entries are applied, so it may rise only when all
+//! Tests rolling upgrades. The log version may rise only when all
 //! members support it.
 
 use tollgate_limiter::LogVersion;

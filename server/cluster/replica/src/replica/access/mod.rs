@@ -4,8 +4,8 @@
 //! A caller learns nothing about objects that its token does not cover. A call that names such a resource is rejected whether or
 //! not the resource exists. Permits of unrelated tokens are treated as ended ([`ownership`]).
 //!
-//! A *team* is a group of access tokens that share their permits. The checks also modify the call: they fill in the caller's
-//! team, and narrow listings to the resources that the token covers. A team's id has the type `TokenId` too.
+//! The checks also modify the call: they fill in the caller's
+//! team, and narrow listings to the resources that the token covers.
 
 mod ownership;
 
@@ -239,7 +239,7 @@ fn check_on_resource(
     Ok(())
 }
 
-/// Checks that the token may change `resource`. For a template, such as `crm/*`, the token must cover every name that the
+/// Checks that the token may change `resource`. For a template, the token must cover every name that the
 /// template matches, because the change affects all those resources.
 fn check_administers(token: &Token, resource: &ResourceName) -> Result<(), Rejection> {
     check_on_resource(token, Permission::Administration, resource)?;

@@ -1,8 +1,6 @@
-//! Decides which permits a token can access: the permits of its own team (group of tokens), or with the `administration`
+//! Decides which permits a token can access: the permits of its own team, or with the `administration`
 //! permission all permits on its resources. Permit ids are sequential and easy to guess, so any other permit is treated as if it
 //! had ended and been forgotten.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use tollgate_limiter::{CommandError, HeldSlot, Holder, PermitId, Report, Token, TokenId, seeded_bug};
 

@@ -4,8 +4,6 @@
 //!
 //! Authorisation failures wait for the same confirmation, because a deposed leader that still believes it leads knows neither the
 //! newest tokens nor the newest permits.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::VecDeque;
 
@@ -35,7 +33,7 @@ pub enum Read {
     Refused(Rejection),
 }
 
-/// The pending reads of one term. `C` is the caller to which a reply goes.
+/// The pending reads of one term.
 pub struct Reads<C> {
     queued: Vec<(Read, C)>,
     rounds: VecDeque<Round<C>>,

@@ -172,7 +172,7 @@ impl<C> Node<C> {
     /// Applies a membership change to Raft, the member list and the audit log.
     pub fn apply_change(&mut self, committed: &RaftEntry) -> Result<(), Fatal> {
         let RaftEntry { index, term, .. } = *committed;
-        // An empty configuration change is how Raft leaves a joint configuration, in which both the old and the new voters count.
+        // An empty configuration change is how Raft leaves a joint configuration.
         let raft_change: ConfChangeV2 =
             ConfChangeV2::parse_from_bytes(&committed.data).map_err(|e| unknown_entry(index, e))?;
         // The context of Raft's change holds our own description of it, for the member list and the audit log.

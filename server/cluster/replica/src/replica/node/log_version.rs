@@ -5,8 +5,7 @@
 //! writes entries with the highest common version. After the first such entry, nodes that support only lower versions cannot take
 //! part, and a downgrade is not possible.
 //!
-//! The log version determines how entries are encoded and applied. An announcement enters the log as a `Registration`, which
-//! also holds the member's *incarnation*: the random number that identifies its data directory.
+//! An announcement enters the log as a [`Registration`](crate::entry::Registration).
 
 use raft::eraftpb::{Entry, EntryType};
 use tollgate_limiter::LogVersion;

@@ -48,7 +48,7 @@ use crate::{
 /// Ticks between two heartbeats of the leader.
 const HEARTBEAT_TICKS: usize = 2;
 
-/// Ticks between two beats. A beat is the status report in which a node sends its digest and disk state to its peers.
+/// Ticks between two beats.
 const BEAT_TICKS: u64 = 4;
 
 /// Ticks for which this node keeps running after its removal from the cluster.

@@ -1,4 +1,4 @@
-//! Handles events from the transport: Raft messages, peers' status reports (beats), and delivery results.
+//! Handles events from the transport: Raft messages, peers' beats, and delivery results.
 
 use raft::{SnapshotStatus, eraftpb::Message};
 use tollgate_limiter::LogVersion;
@@ -12,11 +12,11 @@ use crate::{fatal::Fatal, handle::PeerEvent, members::NodeId, replica::ELECTION_
 pub struct PeerState {
     /// The tick at which this node last received a message from the peer.
     pub last_contact: u64,
-    /// `None` until the peer's first status report arrives.
+    /// `None` until the peer's first beat arrives.
     pub last_report: Option<PeerReport>,
 }
 
-/// The part of a peer's periodic status report that is kept until its next report.
+/// The part of a peer's beat that is kept until its next beat.
 #[derive(Clone, Copy)]
 pub struct PeerReport {
     pub disk_is_low: bool,

@@ -4,8 +4,6 @@
 //! The messages of any other node make promises about its own disk, and are sent only when all earlier writes are durable.
 //!
 //! A `Ready` is a numbered batch of the raft crate's output: messages to send, entries to write, and committed entries to apply.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::VecDeque;
 

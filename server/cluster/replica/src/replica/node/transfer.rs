@@ -33,7 +33,7 @@ pub struct LeadershipTransfer<C> {
     pub began_at_tick: u64,
 }
 
-/// Why leadership is handed over. `C` is the caller that waits for the result.
+/// Why leadership is handed over.
 pub enum TransferReason<C> {
     /// An operator has asked for the transfer.
     Operator(C),

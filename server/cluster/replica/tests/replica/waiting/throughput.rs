@@ -1,6 +1,6 @@
 //! Waiting requests get the full rate of a limit, although each grant needs a commit.
 //!
-//! `seeded_bugs::with` turns on a deliberate bug in the server, to prove that a test detects it. With `one-turn-a-round`, the
+//! With the seeded bug `one-turn-a-round`, the
 //! leader neither makes up for grants that fell due during a commit, nor grants a slot in the commit that releases it. With
 //! `catch-up-overtakes`, it makes up for such grants before it queues the requests that arrived during a stall.
 

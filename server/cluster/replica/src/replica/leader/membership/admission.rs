@@ -9,8 +9,6 @@
 //!
 //! **Invariant:** an id is chosen from the applied state while no other change is pending, and a node uses the id only after the
 //! change was applied. So no two data directories ever use the same id, even across changes of leader.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use tollgate_limiter::{LogVersion, seeded_bug};
 

@@ -96,7 +96,7 @@ impl<C> Leader<C> {
         self.propose_change(node, Change::Add(moved), Some(caller));
     }
 
-    /// Records the random id (incarnation) of a member's data directory, unless an id is already recorded.
+    /// Records a member's incarnation, unless an incarnation is already recorded.
     pub fn register_incarnation(
         &mut self,
         node: &mut Node<C>,

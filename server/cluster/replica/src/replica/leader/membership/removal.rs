@@ -3,8 +3,6 @@
 //! Suppose that node 3 of three is down, and an operator removes node 2. Node 1 could then commit nothing, not even a change that
 //! undoes the mistake. So the leader first proposes an empty log entry, and proposes the removal only when a majority of the
 //! remaining voters has acknowledged that entry.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use tollgate_limiter::seeded_bug;
 

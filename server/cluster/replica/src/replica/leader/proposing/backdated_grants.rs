@@ -1,10 +1,5 @@
 //! Grants the waiting requests for which capacity became available between two log entries, so that a token bucket keeps its full
 //! rate while the log is busy.
-//!
-//! Two queues are involved. New calls enter the *command queue*, from which the leader builds log entries. A permit request that
-//! cannot be granted yet moves on to the *waiting queue*.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use tollgate_limiter::{Acquire, Command, CommandOutcome, Limiter, Nanos, WallTime, seeded_bug};
 use tollgate_queue::{QueueTime, Turn};
@@ -34,9 +29,6 @@ impl<C> Leader<C> {
     /// A small bucket can fill up between two commits, and further refill is then lost. Waiting requests would get only a
     /// fraction of the bucket's rate. So each such request gets its own log entry, backdated to when the capacity became
     /// available. To the rest of the system, this looks like an entry that took a little longer to commit.
-    ///
-    /// `queue_time` is the present, as both monotonic time and a log timestamp. `wall_at_most` is the upper bound on the wall
-    /// time that every entry carries.
     pub fn propose_backdated_grants(
         &mut self,
         node: &mut Node<C>,

@@ -214,7 +214,7 @@ impl<C> Leader<C> {
 }
 
 /// Generates the random identity of a new cluster. The replica has no random generator, so it derives the identity from the
-/// current time and its data directory's random id.
+/// current time and its incarnation.
 fn new_cluster_identity<C>(node: &Node<C>, stamp: Stamp) -> Founding {
     // Compute when the cluster was created, which is when its cluster time was zero.
     let at = WallTime(stamp.wall.0.saturating_sub_unsigned(stamp.cluster.0));

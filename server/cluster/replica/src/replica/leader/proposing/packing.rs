@@ -6,11 +6,9 @@
 //! queue so that it cannot overtake them. That holds even for a request that may not wait, which gets its reply when the queue is
 //! next checked. A request of low priority also joins the queue if it may have to wait for a turn.
 //!
-//! A resource that matches a template, such as `crm/acme` for `crm/*`, is an *instance*, and is created by its first request. The
+//! A template's instance is created by its first request. The
 //! waiting queue cannot hold a request for an instance that does not exist yet, so such a request is proposed at once. If it is
 //! denied, it then joins the queue.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::sync::Arc;
 
@@ -118,8 +116,7 @@ impl<C> Leader<C> {
         }
     }
 
-    /// Decides the retried permit requests that are ready. A retry is ready once all log entries proposed before its arrival are
-    /// applied, because those entries may have granted its earlier attempt.
+    /// Decides the held retries whose earlier log entries are applied.
     fn decide_held_retries(&mut self, node: &mut Node<C>, queue_time: QueueTime, draft: &mut DraftEntry<C>) {
         while !draft.entry.is_full()
             && let Some((acquire, call)) = self.take_retry(node.machine.index())
@@ -147,7 +144,7 @@ impl<C> Leader<C> {
     }
 
     /// Removes and returns the oldest held retry, if all log entries proposed before its arrival have been applied or dropped.
-    /// `applied` is the index of the last applied entry. A retry is held because those entries may grant its earlier attempt.
+    /// `applied` is the index of the last applied entry.
     fn take_retry(&mut self, applied: u64) -> Option<(Arc<Acquire>, OpenCall<C>)> {
         let awaited_index = self.waiters.index_awaited_by_oldest_retry()?;
         // Without pending proposals, nothing is left that could grant the earlier attempt.

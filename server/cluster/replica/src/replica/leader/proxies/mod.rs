@@ -5,7 +5,7 @@
 //!
 //! A proxy goes through these stages:
 //!
-//! 1. **Running.** It reports its upstreams (the vendor APIs that it serves) with `stays: true`, which means "expect more
+//! 1. **Running.** It reports its upstreams with `stays: true`, which means "expect more
 //!    reports". `store_report` keeps the report, and `update_record` queues a log record. The proxy is then *watched*.
 //! 2. **Shutting down**, unless it crashes. It reports `stays: false`. `update_record` removes the record, unless the proxy
 //!    leaves behind problems or a *backlog*: unfinished deferred calls in its store.

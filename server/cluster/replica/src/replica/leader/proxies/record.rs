@@ -1,7 +1,6 @@
 //! Builds and reads the log's record of a proxy.
 //!
-//! The record lists the proxy's upstreams (the vendor APIs that it serves). If an upstream has a *backlog* of unfinished deferred
-//! calls, the record also names the database that holds them. For example, a proxy crashes while calls to `crm` wait in store 7.
+//! The record lists the proxy's upstreams. If an upstream has a backlog, the record also names the store that holds it. For example, a proxy crashes while calls to `crm` wait in store 7.
 //! That backlog is *stranded* until a running proxy reports that it serves `crm` from store 7.
 
 use std::collections::BTreeSet;

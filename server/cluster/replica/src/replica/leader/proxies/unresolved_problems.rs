@@ -1,5 +1,5 @@
 //! Remembers the problems that proxies have reported, so that an alert does not end just because its proxy has stopped. A problem
-//! concerns either an *upstream* (a vendor API that the proxy serves) or a *store* (the database of its deferred calls).
+//! concerns either an upstream or a store.
 //!
 //! The leader keeps the problems in memory. When a proxy stops, its problems also go into the log, from which the next leader
 //! restores them.

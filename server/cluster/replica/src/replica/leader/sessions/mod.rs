@@ -13,8 +13,6 @@
 //! call of a dead worker until that worker wants further permits.
 //!
 //! Sessions are not replicated. A new leader learns them from the next heartbeats, and leases apply until then.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 mod session;
 

@@ -1,7 +1,4 @@
 //! The workers that the leader has heard from, with their waiting requests and the permits of their calls.
-//!
-//! A *session* is the leader's record of one worker. When the worker's heartbeats stop, the session is *silent*. `silence.rs`
-//! then pauses it by taking its requests out of the waiting queue, and later frees its concurrency slots.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +12,7 @@ use crate::{
     replica::leader::waiting::OpenRequests,
 };
 
-/// The sessions in one term of this node as the leader. Times are by its monotonic clock. `C` is where a call's reply goes.
+/// The sessions in one term of this node as the leader. Times are by its monotonic clock.
 pub struct Sessions<C> {
     pub by_worker: BTreeMap<Worker, Session<C>>,
     /// When the leader last looked for silent sessions.
@@ -93,7 +90,6 @@ impl<C> Session<C> {
             return;
         }
         self.waiting.retain(|number| open.contains(*number));
-        // A permit follows the session if it is live, and its slots would be freed when the session goes silent.
         self.permits.retain(|permit| limiter.follows_session(*permit, worker.team, &worker.session));
         self.pruned_size = self.waiting.len() + self.permits.len();
     }

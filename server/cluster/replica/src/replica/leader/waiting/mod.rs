@@ -256,7 +256,7 @@ impl<C> Leader<C> {
     }
 
     /// Returns a request to the command queue, because its resource was created from a template and has since been removed.
-    /// That queue holds the commands for the next log entries, and proposing the request creates the resource again.
+    /// Proposing the request creates the resource again.
     fn return_to_command_queue(&mut self, acquire: Arc<Acquire>, call: OpenCall<C>) {
         if call.may_wait() {
             self.waiters.open.track_outside_queue(call.number, acquire.team);

@@ -1,7 +1,7 @@
 //! Tracks each permit request that may wait, from its arrival until it is answered or cancelled.
 //!
 //! A cancellation names only the number of its call, so the leader looks here for the request's id in the waiting queue. The
-//! requests are also counted by team (a group of tokens), because one team may fill only a part of the queue.
+//! requests are also counted by team, because one team may fill only a part of the queue.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

@@ -3,8 +3,6 @@
 //! The queue does not watch the limiter. So after each applied log entry, the leader reports the capacity that the entry freed,
 //! and the resources that it changed, for example by raising a limit. Freed concurrency slots are also reported earlier, while
 //! the entry is built.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::collections::BTreeSet;
 

@@ -3,10 +3,8 @@
 //! This file wraps the waiting queue, and decides when the leader checks it. A check yields *turns*: requests that leave the
 //! queue, either to be granted or with a final result such as a timeout.
 //!
-//! `InFlight` holds the commands that are not applied yet. If a resource has such commands, the queue checks its requests against
+//! If a resource has commands [in flight](InFlight), the queue checks its requests against
 //! a *predicted state*: a copy of the resource with those commands applied.
-//!
-//! `seeded_bug!` is false unless a test enables that deliberate bug, to check that the bug is detected.
 
 use std::{
     cell::Cell,
