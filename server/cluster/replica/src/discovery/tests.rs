@@ -6,9 +6,6 @@ use super::*;
 
 type Answers = BTreeMap<String, Result<DiscoveryResponse, String>>;
 
-/// No member of an existing cluster is reachable.
-const NO_MEMBER: Option<(&str, &DiscoveryResponse)> = None;
-
 fn node(host: &str, incarnation: u64) -> Member {
     Member {
         id: 0,
@@ -99,14 +96,14 @@ fn run_rounds(
 
 /// Lets host "a", with the given incarnation, found a cluster with `b` and `c`. Returns the members.
 fn bootstrap_cluster(incarnation: u64, b: &mut Newcomer, c: &mut Newcomer) -> Members {
-    run_rounds(&mut newcomer("a", incarnation), &mut [b, c], NO_MEMBER).unwrap().founders.unwrap()
+    run_rounds(&mut newcomer("a", incarnation), &mut [b, c], None).unwrap().founders.unwrap()
 }
 
 #[test]
 fn nodes_get_their_ids_after_the_first_listed_peer_creates_the_cluster() {
     let mut b = newcomer("b", 20);
     let mut c = newcomer("c", 30);
-    let reason = run_rounds(&mut b, &mut [&mut newcomer("a", 10), &mut c], NO_MEMBER).unwrap_err();
+    let reason = run_rounds(&mut b, &mut [&mut newcomer("a", 10), &mut c], None).unwrap_err();
     assert!(reason.contains("waits for a:1 to found"), "{reason}");
 
     // Once "a" has created the cluster, the other nodes learn their ids from any member.
@@ -119,7 +116,7 @@ fn nodes_get_their_ids_after_the_first_listed_peer_creates_the_cluster() {
 
 #[test]
 fn cluster_bootstrap_waits_while_a_listed_peer_is_down() {
-    let reason = run_rounds(&mut newcomer("a", 10), &mut [&mut newcomer("b", 20)], NO_MEMBER).unwrap_err();
+    let reason = run_rounds(&mut newcomer("a", 10), &mut [&mut newcomer("b", 20)], None).unwrap_err();
     assert!(reason.ends_with("it waits for c:1: down"), "{reason}");
 }
 
@@ -133,14 +130,14 @@ fn a_founding_node_with_a_wiped_disk_does_not_create_a_second_cluster() {
 
     // The node has seen a cluster, so it creates no other, even if all its peers are now empty.
     let reason =
-        run_rounds(&mut wiped, &mut [&mut newcomer("b", 21), &mut newcomer("c", 31)], NO_MEMBER).unwrap_err();
+        run_rounds(&mut wiped, &mut [&mut newcomer("b", 21), &mut newcomer("c", 31)], None).unwrap_err();
     assert!(reason.contains("only joins"), "{reason}");
 }
 
 #[test]
 fn nodes_with_different_peer_lists_do_not_bootstrap_a_cluster() {
     let others = &mut [&mut newcomer("b", 20), &mut newcomer_with_peers("c", 30, &["c", "d"])];
-    let reason = run_rounds(&mut newcomer("a", 10), others, NO_MEMBER).unwrap_err();
+    let reason = run_rounds(&mut newcomer("a", 10), others, None).unwrap_err();
     assert!(reason.contains("c:1: it has other peers (c:1,d:1)"), "{reason}");
 }
 
@@ -156,8 +153,8 @@ fn cluster_bootstrap_waits_if_a_peer_advertises_an_address_other_than_its_listed
 #[test]
 fn a_node_outside_the_peer_list_does_not_bootstrap_a_cluster() {
     let mut first = newcomer_with_peers("b", 20, &["b"]);
-    assert!(run_rounds(&mut newcomer_with_peers("a", 10, &["b"]), &mut [&mut first], NO_MEMBER).is_err());
-    assert_eq!(run_rounds(&mut first, &mut [], NO_MEMBER).unwrap().founders.unwrap().by_id.len(), 1);
+    assert!(run_rounds(&mut newcomer_with_peers("a", 10, &["b"]), &mut [&mut first], None).is_err());
+    assert_eq!(run_rounds(&mut first, &mut [], None).unwrap().founders.unwrap().by_id.len(), 1);
 }
 
 #[test]
@@ -165,7 +162,7 @@ fn no_cluster_is_created_while_a_peers_data_directory_id_keeps_changing() {
     let mut a = newcomer("a", 10);
     let mut b = newcomer("b", 20);
     for incarnation in 30..35 {
-        let answers = collect_answers(&mut a, &mut [&mut b, &mut newcomer("c", incarnation)], NO_MEMBER);
+        let answers = collect_answers(&mut a, &mut [&mut b, &mut newcomer("c", incarnation)], None);
         assert_eq!(a.end_round(answers), Err(Waiting::Looking));
     }
 }
@@ -200,7 +197,7 @@ fn a_node_does_not_bootstrap_a_new_cluster_after_its_existing_cluster_contacts_i
 #[test]
 fn cluster_bootstrap_waits_if_two_peers_have_copies_of_the_same_data_directory() {
     let reason =
-        run_rounds(&mut newcomer("a", 10), &mut [&mut newcomer("b", 20), &mut newcomer("c", 20)], NO_MEMBER);
+        run_rounds(&mut newcomer("a", 10), &mut [&mut newcomer("b", 20), &mut newcomer("c", 20)], None);
     let reason = reason.unwrap_err();
     assert!(reason.contains("c:1: its data_dir is a copy of the one at b:1"), "{reason}");
 }

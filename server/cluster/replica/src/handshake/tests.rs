@@ -8,7 +8,6 @@ use crate::members::Member;
 // The identities of two clusters that were created with the same name, one after the other.
 const OLD_CLUSTER: Option<Founding> = Some(Founding { at: WallTime(1), id: 9 });
 const NEW_CLUSTER: Option<Founding> = Some(Founding { at: WallTime(2), id: 8 });
-const NO_CLUSTER_ID: Option<Founding> = None;
 
 /// Two separate sets of data directories, for the parameter `disks` of `node`.
 const DISKS: Incarnation = 10;
@@ -73,7 +72,7 @@ fn members_and_unknown_nodes_of_the_same_cluster_are_admitted() {
     for (id, founding) in [(2, NEW_CLUSTER), (2, None), (4, NEW_CLUSTER)] {
         assert_eq!(node(id, DISKS, founding).connect_to(&node(1, DISKS, NEW_CLUSTER)), Ok(()));
     }
-    assert_eq!(node(1, DISKS, NEW_CLUSTER).connect_to(&node(2, DISKS, NO_CLUSTER_ID)), Ok(()));
+    assert_eq!(node(1, DISKS, NEW_CLUSTER).connect_to(&node(2, DISKS, None)), Ok(()));
 }
 
 #[test]
@@ -90,7 +89,7 @@ fn a_node_that_a_majority_rejects_stops_only_if_its_cluster_was_founded_earlier(
 #[test]
 fn a_single_node_cluster_rejects_the_handshake_of_a_separately_bootstrapped_node() {
     let mut single_node = node(1, DISKS, OLD_CLUSTER);
-    let mut founder = node(2, OTHER_DISKS, NO_CLUSTER_ID);
+    let mut founder = node(2, OTHER_DISKS, None);
     single_node.members.by_id.retain(|id, _| *id == 1);
     single_node.members.removed.clear();
     founder.members.by_id.values_mut().for_each(|member| member.incarnation = None);
@@ -105,8 +104,8 @@ fn a_single_node_cluster_rejects_the_handshake_of_a_separately_bootstrapped_node
 
 #[test]
 fn without_cluster_ids_a_node_stops_only_if_a_majority_rejects_its_disk_id() {
-    let old = |id| node(id, OTHER_DISKS, NO_CLUSTER_ID);
-    let new = |id| node(id, DISKS, NO_CLUSTER_ID);
+    let old = |id| node(id, OTHER_DISKS, None);
+    let new = |id| node(id, DISKS, None);
     assert_eq!(old(1).stop_reason_after_dialing(&[new(2), new(3)]), Some(Expelled::Wiped(1)));
     assert_eq!(new(2).stop_reason_after_dialing(&[old(1)]), None);
 }
@@ -115,7 +114,7 @@ fn without_cluster_ids_a_node_stops_only_if_a_majority_rejects_its_disk_id() {
 fn a_node_stops_if_it_was_removed_or_has_the_wrong_cluster_name() {
     let others = [node(2, DISKS, NEW_CLUSTER), node(3, DISKS, NEW_CLUSTER)];
     assert_eq!(node(9, DISKS, NEW_CLUSTER).stop_reason_after_dialing(&others), Some(Expelled::Removed(9)));
-    let mut misnamed = node(1, DISKS, NO_CLUSTER_ID);
+    let mut misnamed = node(1, DISKS, None);
     misnamed.identity.cluster = "other".to_owned();
     assert_eq!(
         misnamed.stop_reason_after_dialing(&others),
@@ -126,10 +125,7 @@ fn a_node_stops_if_it_was_removed_or_has_the_wrong_cluster_name() {
 #[test]
 fn a_wiped_node_sends_no_raft_messages_while_a_peer_remembers_its_old_disk() {
     let mut rejections = PeerRejections::default();
-    assert_eq!(
-        rejections.add("node2", NEW_CLUSTER, Expelled::Wiped(1), &node(1, DISKS, NO_CLUSTER_ID).members),
-        None
-    );
+    assert_eq!(rejections.add("node2", NEW_CLUSTER, Expelled::Wiped(1), &node(1, DISKS, None).members), None);
 
     // Pass the applied log index. A new log begins at index 1, so a node at index 2 is no longer empty.
     assert!(rejections.must_withhold_raft_messages(1));
@@ -154,7 +150,7 @@ fn a_handshake_with_an_unexpected_node_fails_on_both_sides() {
     let accepts = |response: Node| accept(&this.identity, &this.members, 2, &response.introduction());
     assert_eq!(accepts(node(2, DISKS, NEW_CLUSTER)), Ok(()));
     assert_eq!(accepts(node(3, DISKS, NEW_CLUSTER)), Err(Mismatch::UnknownNode { node: 3, meant: 2 }));
-    assert_eq!(accepts(node(2, OTHER_DISKS, NO_CLUSTER_ID)), Err(Mismatch::WipedData { node: 2 }));
+    assert_eq!(accepts(node(2, OTHER_DISKS, None)), Err(Mismatch::WipedData { node: 2 }));
     assert_eq!(
         accepts(node(2, OTHER_DISKS, OLD_CLUSTER)),
         Err(Mismatch::OtherFounding { node: 2, is_stale: true })

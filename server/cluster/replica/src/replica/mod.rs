@@ -102,7 +102,7 @@ impl<C> Replica<C> {
             Event::Call(call, open) => self.handle_call(call, open, now),
             Event::Cancelled(number) => self.cancel(number, now),
             Event::Peer(event) => self.node.handle_peer_event(event, now)?,
-            Event::Persisted(number) => self.node.finish_writes(number),
+            Event::Persisted(number) => self.node.finish_writes(Some(number)),
             Event::SnapshotSaved(index) => self.node.compact_log(index),
             Event::Undelivered(permit) => self.give_back(permit),
             Event::DiskSpace { low } => self.node.set_disk_is_low(low),

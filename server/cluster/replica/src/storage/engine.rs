@@ -29,9 +29,6 @@ const LOG_START: &[u8] = b"mark";
 /// The name of the file that records a recent commit index, which the log must at least reach.
 const COMMIT_MARK: &str = "committed";
 
-/// The `snapshot_index` of a log that has no snapshot.
-const NO_SNAPSHOT: u64 = 0;
-
 /// The target size of one log file. Disk space is freed in whole files.
 const FILE_BYTES: u64 = 8 << 20;
 
@@ -141,9 +138,9 @@ impl LogFiles for EngineFiles {
         let last_index = entries.last().map_or(log_start.compacted_index, |e| e.index);
         let commit_mark = CommitMark::new(self.path().join(COMMIT_MARK));
         self.check_log_length(last_index, &commit_mark)?;
-        let snapshot = match log_start.snapshot_index {
-            NO_SNAPSHOT => Default::default(),
-            index => self.snapshots.load(index)?,
+        let snapshot = match log_start.snapshot() {
+            None => Default::default(),
+            Some(index) => self.snapshots.load(index)?,
         };
         // A new log has no hard state yet. `Journal::open` distinguishes a new log from a lost log.
         let recovered =

@@ -44,6 +44,11 @@ impl LogStart {
     pub fn at(index: u64, term: u64) -> LogStart {
         LogStart { snapshot_index: index, snapshot_term: term, compacted_index: index, compacted_term: term }
     }
+
+    /// The index at which the snapshot ends, if there is a snapshot.
+    pub(crate) fn snapshot(&self) -> Option<u64> {
+        (self.snapshot_index > 0).then_some(self.snapshot_index)
+    }
 }
 
 /// One write to the log. Its parts become durable together, in this order.

@@ -10,9 +10,6 @@ pub const LEASE: Nanos = Nanos::from_secs(60);
 /// The seed of tests that run only once.
 pub const FIXED_SEED: u64 = 1;
 
-/// Pass this as the request id to build a request without an id.
-pub const NO_ID: &str = "";
-
 /// The target of a leadership transfer in which the leader chooses its successor.
 pub const ANY_VOTER: NodeId = 0;
 
@@ -36,17 +33,17 @@ pub fn resource_with_limit(name: &str, kind: LimitKind) -> Resource {
 }
 
 /// The first attempt of a permit request that does not wait.
-pub fn acquire(request_id: &str) -> Call {
+pub fn acquire(request_id: Option<&str>) -> Call {
     Call::Command { command: Command::from(request(request_id)), attempt: 1, wait: None, session: None }
 }
 
 /// The second attempt of a permit request that does not wait.
-pub fn retry_acquire(request_id: &str) -> Call {
+pub fn retry_acquire(request_id: Option<&str>) -> Call {
     as_retry(acquire(request_id))
 }
 
 /// A permit request that may wait in the queue for up to `max_wait_ms`.
-pub fn acquire_waiting(request_id: &str, max_wait_ms: u64) -> Call {
+pub fn acquire_waiting(request_id: Option<&str>, max_wait_ms: u64) -> Call {
     let wait = Wait::new(Nanos::from_millis(max_wait_ms), Nanos::ZERO);
     let command = Command::from(request(request_id));
     Call::Command { command, attempt: 1, wait: Some(wait), session: None }
@@ -66,8 +63,9 @@ pub fn already_waited_ms(waited_ms: u64, mut call: Call) -> Call {
     call
 }
 
-fn request(request_id: &str) -> Acquire {
-    Acquire { request_id: RequestId::new(request_id).ok(), ..Acquire::new(resource_name()) }
+fn request(request_id: Option<&str>) -> Acquire {
+    let request_id = request_id.map(|id| RequestId::new(id).unwrap());
+    Acquire { request_id, ..Acquire::new(resource_name()) }
 }
 
 /// Changes the call's permit request, for example its priority, consumer or cost.

@@ -22,7 +22,7 @@ use tollgate_replica::{
 use tollgate_runtime::clock::ClockReading;
 use tollgate_sim::memory_store::MemoryStore;
 
-use crate::builders::{NO_ID, acquire, expect_grant, slot_holders, usage_query};
+use crate::builders::{acquire, expect_grant, slot_holders, usage_query};
 
 const TICK_MS: u64 = TICK.as_nanos() / 1_000_000;
 
@@ -332,7 +332,7 @@ impl Cluster {
 
     /// Requests a permit from the leader. Panics unless it is granted.
     pub fn acquire_permit(&mut self) -> PermitId {
-        expect_grant(&self.call_leader(acquire(NO_ID))).permit
+        expect_grant(&self.call_leader(acquire(None))).permit
     }
 
     /// Asks the leader which permits hold concurrency slots.

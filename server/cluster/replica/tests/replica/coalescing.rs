@@ -65,9 +65,9 @@ fn coalesced_requests_get_the_result_at_once_and_use_no_quota() {
 
         // The limit has room for all these requests when they are proposed, but only one request gets a permit.
         let calls: Vec<_> = (0..600)
-            .map(|_| cluster.send_call(leader, coalesced(acquire_waiting(NO_ID, MINUTE_MS))))
+            .map(|_| cluster.send_call(leader, coalesced(acquire_waiting(None, MINUTE_MS))))
             .collect();
-        let without_wait = cluster.send_call(leader, coalesced(acquire(NO_ID)));
+        let without_wait = cluster.send_call(leader, coalesced(acquire(None)));
         cluster.run_ms(500);
         let [reply] = &received_replies(&cluster, &calls)[..] else {
             panic!("seed {seed}: expected exactly one reply")
@@ -95,11 +95,11 @@ fn the_next_waiter_gets_a_permit_if_a_shared_call_ends_without_a_result() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);
         let leader = create_high_limit_resource(&mut cluster);
-        let mut holder = expect_grant(&cluster.call_leader(coalesced(acquire(NO_ID)))).permit;
+        let mut holder = expect_grant(&cluster.call_leader(coalesced(acquire(None)))).permit;
         let calls: Vec<_> = (0..4)
             .map(|_| {
                 cluster.run_ms(10);
-                cluster.send_call(leader, coalesced(acquire_waiting(NO_ID, MINUTE_MS)))
+                cluster.send_call(leader, coalesced(acquire_waiting(None, MINUTE_MS)))
             })
             .collect();
         // Release each permit without a result. Only the next waiting request must then get a permit.
@@ -125,12 +125,11 @@ fn a_coalesced_request_is_granted_after_a_crashed_holders_lease_and_grace_period
         let leader = create_high_limit_resource(&mut cluster);
         let lease = Nanos::from_secs(10);
         expect_grant(
-            &cluster.call_leader(modify_request(coalesced(acquire(NO_ID)), |acquire| {
-                acquire.lease = Some(lease)
-            })),
+            &cluster
+                .call_leader(modify_request(coalesced(acquire(None)), |acquire| acquire.lease = Some(lease))),
         );
         let start_ms = cluster.now_ms;
-        let call = cluster.send_call(leader, coalesced(acquire_waiting(NO_ID, MINUTE_MS)));
+        let call = cluster.send_call(leader, coalesced(acquire_waiting(None, MINUTE_MS)));
         cluster.wait_for_reply(call);
         expect_grant(&received_replies(&cluster, &[call])[0]);
         let after_ms = cluster.now_ms - start_ms;
@@ -145,8 +144,8 @@ fn a_coalesced_request_gets_its_result_across_a_failover() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);
         let old_leader = create_high_limit_resource(&mut cluster);
-        let holder = expect_grant(&cluster.call_leader(coalesced(acquire(NO_ID)))).permit;
-        let waiter = cluster.send_call(old_leader, coalesced(acquire_waiting("a", MINUTE_MS)));
+        let holder = expect_grant(&cluster.call_leader(coalesced(acquire(None)))).permit;
+        let waiter = cluster.send_call(old_leader, coalesced(acquire_waiting(Some("a"), MINUTE_MS)));
         cluster.run_ms(100);
 
         // On even seeds, the result is stored before the crash, but the waiting client does not receive it.
@@ -160,7 +159,7 @@ fn a_coalesced_request_gets_its_result_across_a_failover() {
         // Resend the request to the new leader as attempt 2, which has already waited for one second.
         let retry = cluster.send_call(
             new_leader,
-            coalesced(already_waited_ms(1_000, as_retry(acquire_waiting("a", MINUTE_MS)))),
+            coalesced(already_waited_ms(1_000, as_retry(acquire_waiting(Some("a"), MINUTE_MS)))),
         );
         cluster.run_ms(500);
         if seed % 2 == 1 {
@@ -180,13 +179,13 @@ fn a_deposed_leader_does_not_serve_an_invalidated_result() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);
         let old_leader = create_high_limit_resource(&mut cluster);
-        let holder = expect_grant(&cluster.call_leader(coalesced(acquire(NO_ID)))).permit;
+        let holder = expect_grant(&cluster.call_leader(coalesced(acquire(None)))).permit;
         cluster.call_leader(release_with_result(holder));
-        assert!(has_result(&cluster.call_leader(coalesced(acquire(NO_ID)))), "seed {seed}");
+        assert!(has_result(&cluster.call_leader(coalesced(acquire(None)))), "seed {seed}");
         cluster.isolate(old_leader);
 
         // The old leader believes that it leads until its election timeout has passed.
-        let stale_lookup = cluster.send_call(old_leader, coalesced(acquire(NO_ID)));
+        let stale_lookup = cluster.send_call(old_leader, coalesced(acquire(None)));
         cluster.run_until("another leader", |cluster| {
             cluster.leader().is_some_and(|leader| leader != old_leader)
         });
@@ -194,7 +193,7 @@ fn a_deposed_leader_does_not_serve_an_invalidated_result() {
         // Invalidate the result at the new leader.
         let reply = cluster.call_leader(invalidate());
         assert_eq!(reply.answer(), Some(&Ok(CommandOutcome::Invalidated(1))), "seed {seed}");
-        expect_grant(&cluster.call_leader(coalesced(acquire(NO_ID))));
+        expect_grant(&cluster.call_leader(coalesced(acquire(None))));
         cluster.run_ms(2_000);
         assert_eq!(cluster.reply(stale_lookup), Some(&Err(ReplicaError::OutcomeUnknown)), "seed {seed}");
         cluster.heal();

@@ -42,7 +42,7 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
 fn assert_rejects_writes_without_elections(cluster: &mut Cluster, leader: NodeId) {
     let term_before = term(cluster, leader);
     for _ in 0..30 {
-        let call = cluster.send_call(leader, acquire(NO_ID));
+        let call = cluster.send_call(leader, acquire(None));
         assert_eq!(cluster.reply(call), Some(&Err(ReplicaError::StorageFull)));
         cluster.run_ms(1_000);
         assert_eq!((cluster.wait_for_leader(), term(cluster, leader)), (leader, term_before));
@@ -62,9 +62,9 @@ fn wait_for_leader_among(cluster: &mut Cluster, among: &[NodeId]) {
 fn a_leader_that_is_low_on_disk_space_transfers_leadership_at_once() {
     for_each_seed(|seed| {
         let (mut cluster, old_leader) = idle_cluster(seed);
-        let in_flight = cluster.send_call(old_leader, acquire(NO_ID));
+        let in_flight = cluster.send_call(old_leader, acquire(None));
         fill_disks(&mut cluster, [old_leader]);
-        let refused = cluster.send_call(old_leader, acquire(NO_ID));
+        let refused = cluster.send_call(old_leader, acquire(None));
         assert_eq!(cluster.reply(refused), Some(&Err(ReplicaError::StorageFull)), "seed {seed}");
         let start_ms = cluster.now_ms;
         let term_before = term(&cluster, old_leader);

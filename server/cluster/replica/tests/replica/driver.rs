@@ -74,13 +74,13 @@ async fn acknowledged_grants_survive_a_restart() {
     call_when_leader(&handle, create_resource_with_slots(200)).await;
     let mut permits = Vec::new();
     for _ in 0..200 {
-        permits.push(expect_grant(&call_when_leader(&handle, acquire(NO_ID)).await).permit);
+        permits.push(expect_grant(&call_when_leader(&handle, acquire(None)).await).permit);
     }
     running.shut_down().await.unwrap().unwrap();
 
     // The node restarts from its snapshot and its compacted log, and still knows all permits.
     let (handle, running) = start_node(&dir, NO_DISK_RESERVE);
-    assert!(is_denied(&call_when_leader(&handle, acquire(NO_ID)).await));
+    assert!(is_denied(&call_when_leader(&handle, acquire(None)).await));
     let mut held = slot_holders(&call_when_leader(&handle, usage_query()).await);
     held.sort_unstable();
     assert_eq!(held, permits);
@@ -108,7 +108,7 @@ async fn a_permit_is_refunded_if_its_caller_disconnects_before_reading_the_reply
 
     // Depending on the timeout, the caller leaves before the reply is sent, or without reading it.
     for timeout_ms in [0, 1, 5] {
-        let abandoned = tokio::time::timeout(Duration::from_millis(timeout_ms), handle.call(acquire(NO_ID)));
+        let abandoned = tokio::time::timeout(Duration::from_millis(timeout_ms), handle.call(acquire(None)));
 
         // If a permit arrives in time after all, the test gives it back itself.
         if let Ok(Ok(reply)) = abandoned.await
@@ -143,7 +143,7 @@ async fn monitoring_shows_the_same_limit_usage_as_the_usage_query() {
     let (handle, running) = start_node(&dir, NO_DISK_RESERVE);
     call_when_leader(&handle, create_resource_with_slots(7)).await;
     for _ in 0..3 {
-        expect_grant(&call_when_leader(&handle, acquire(NO_ID)).await);
+        expect_grant(&call_when_leader(&handle, acquire(None)).await);
     }
     let reader = handle.clone();
     let figures = tokio::task::spawn_blocking(move || reader.figures()).await.unwrap().unwrap();

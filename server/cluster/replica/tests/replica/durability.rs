@@ -15,7 +15,7 @@ fn acknowledged_grants_survive_a_crash_of_all_nodes_at_any_stage_of_a_commit() {
             let calls: Vec<_> = (0..8)
                 .map(|_| {
                     cluster.run_ms(seed % 3);
-                    cluster.send_call(leader, acquire(NO_ID))
+                    cluster.send_call(leader, acquire(None))
                 })
                 .collect();
             // Vary the moment of the crash, so that it hits the requests at different stages of their commit.

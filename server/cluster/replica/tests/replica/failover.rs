@@ -15,7 +15,8 @@ fn a_leader_crash_neither_loses_nor_duplicates_a_grant() {
         cluster.call_leader(create_resource_with_slots(5));
         let mut permits = Vec::new();
         for round in 0..5 {
-            permits.push(expect_grant(&cluster.call_leader(acquire(&format!("request-{round}")))).permit);
+            permits
+                .push(expect_grant(&cluster.call_leader(acquire(Some(&format!("request-{round}"))))).permit);
             let leader = cluster.wait_for_leader();
             cluster.crash(leader);
             let mut held = cluster.held_permits();
@@ -25,8 +26,8 @@ fn a_leader_crash_neither_loses_nor_duplicates_a_grant() {
         }
 
         // All five slots are taken, and a retry still gets its original permit.
-        assert!(is_denied(&cluster.call_leader(acquire("one-more"))));
-        let replay = cluster.call_leader(retry_acquire("request-0"));
+        assert!(is_denied(&cluster.call_leader(acquire(Some("one-more")))));
+        let replay = cluster.call_leader(retry_acquire(Some("request-0")));
         assert_eq!(expect_grant(&replay).permit, permits[0]);
         cluster.assert_converges();
     });
@@ -39,16 +40,16 @@ fn an_isolated_leader_reports_an_unknown_outcome_for_proposed_calls() {
         cluster.call_leader(create_resource_with_slots(5));
         let old_leader = cluster.wait_for_leader();
         cluster.isolate(old_leader);
-        let proposed = cluster.send_call(old_leader, acquire("proposed"));
+        let proposed = cluster.send_call(old_leader, acquire(Some("proposed")));
         let query = cluster.send_call(old_leader, usage_query());
         cluster.run_ms(2_000);
         assert_eq!(cluster.reply(proposed), Some(&Err(ReplicaError::OutcomeUnknown)), "seed {seed}");
         assert_eq!(cluster.reply(query), Some(&Err(ReplicaError::NotLeader { leader: None })), "seed {seed}");
-        let late = cluster.send_call(old_leader, acquire("late"));
+        let late = cluster.send_call(old_leader, acquire(Some("late")));
         assert_eq!(cluster.reply(late), Some(&Err(ReplicaError::NotLeader { leader: None })), "seed {seed}");
 
         // The other nodes have a new leader, which discards the uncommitted entry.
-        expect_grant(&cluster.call_leader(acquire("elsewhere")));
+        expect_grant(&cluster.call_leader(acquire(Some("elsewhere"))));
         cluster.heal();
         cluster.run_ms(1_000);
         cluster.assert_converges();
@@ -62,12 +63,12 @@ fn a_retry_gets_the_permit_that_the_crashed_leader_granted() {
         let mut cluster = Cluster::three_nodes(seed);
         cluster.call_leader(create_resource_with_slots(1));
         let leader = cluster.wait_for_leader();
-        let first = cluster.send_call(leader, acquire("a"));
+        let first = cluster.send_call(leader, acquire(Some("a")));
 
         // Crash at some time between the proposal and the answer.
         cluster.run_ms(seed % 10);
         cluster.crash_keeping_writes(leader, usize::from(seed.is_multiple_of(2)));
-        let retried = cluster.call_leader(retry_acquire("a"));
+        let retried = cluster.call_leader(retry_acquire(Some("a")));
         let permit = expect_grant(&retried).permit;
         if let Some(Ok(reply)) = cluster.reply(first) {
             assert_eq!(expect_grant(reply).permit, permit, "seed {seed}");
@@ -81,9 +82,9 @@ fn a_release_retried_at_the_next_leader_gets_the_original_reply() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);
         cluster.call_leader(create_resource_with_slots(2));
-        let released = expect_grant(&cluster.call_leader(acquire("a"))).permit;
+        let released = expect_grant(&cluster.call_leader(acquire(Some("a")))).permit;
         let short_lease =
-            modify_request(acquire("b"), |acquire| acquire.lease = Some(Nanos::from_millis(100)));
+            modify_request(acquire(Some("b")), |acquire| acquire.lease = Some(Nanos::from_millis(100)));
         let expired = expect_grant(&cluster.call_leader(short_lease)).permit;
         let first = cluster.call_leader(release(released));
         let leader = cluster.wait_for_leader();
@@ -114,7 +115,7 @@ fn a_leader_answers_only_after_applying_an_entry_of_its_term() {
         for _ in 0..3_000 {
             cluster.run_ms(1);
             for id in (1..=3).filter(|id| *id != old_leader) {
-                let call = cluster.send_call(id, acquire("a"));
+                let call = cluster.send_call(id, acquire(Some("a")));
                 if cluster.reply(call).is_some_and(|result| result.is_ok()) {
                     let status = cluster.replica(id).status();
                     assert_eq!(cluster.replica(id).machine().term(), status.term, "seed {seed}");
@@ -134,9 +135,9 @@ fn leadership_is_transferred_to_the_requested_node() {
         // Transfer to each node in turn.
         for to in [1, 2, 3, ANY_VOTER] {
             let leader = cluster.wait_for_leader();
-            let in_flight: Vec<_> = (0..5).map(|_| cluster.send_call(leader, acquire(NO_ID))).collect();
+            let in_flight: Vec<_> = (0..5).map(|_| cluster.send_call(leader, acquire(None))).collect();
             let transfer = cluster.send_call(leader, Call::TransferLeadership(to));
-            let during_transfer = cluster.send_call(leader, acquire(NO_ID));
+            let during_transfer = cluster.send_call(leader, acquire(None));
             cluster.wait_for_reply(transfer);
             let Some(Ok(Reply::Changed(Ok(MemberChange::Transferred(new))))) = cluster.reply(transfer) else {
                 panic!("seed {seed}: {:?}", cluster.reply(transfer))
@@ -177,9 +178,9 @@ fn a_leader_transfers_leadership_within_200_ms_when_it_shuts_down() {
         let mut cluster = Cluster::three_nodes(seed);
         cluster.call_leader(create_resource_with_slots(10));
         let old_leader = cluster.wait_for_leader();
-        let in_flight = cluster.send_call(old_leader, acquire(NO_ID));
+        let in_flight = cluster.send_call(old_leader, acquire(None));
         cluster.inject(old_leader, Event::ShutDown);
-        let late = cluster.send_call(old_leader, acquire(NO_ID));
+        let late = cluster.send_call(old_leader, acquire(None));
         assert_eq!(cluster.reply(late), Some(&Err(ReplicaError::ShuttingDown)));
 
         // The leader answers the call in flight, hands over, and exits.
@@ -197,7 +198,7 @@ fn a_leader_transfers_leadership_within_200_ms_when_it_shuts_down() {
 fn a_single_node_finishes_its_request_in_flight_and_shuts_down_cleanly() {
     let mut cluster = Cluster::single_node(FIXED_SEED);
     cluster.call_leader(create_resource_with_slots(1));
-    let in_flight = cluster.send_call(1, acquire(NO_ID));
+    let in_flight = cluster.send_call(1, acquire(None));
     cluster.inject(1, Event::ShutDown);
     cluster.run_ms(1_000);
     assert!(matches!(cluster.exit_result(1), Some(Ok(()))));

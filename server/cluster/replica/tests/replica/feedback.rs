@@ -120,7 +120,7 @@ fn a_pause_caused_by_vendor_throttling_survives_a_change_of_leader() {
         // calls.
         for endpoint in ["a", "b", "c"] {
             let request =
-                modify_request(acquire(NO_ID), |acquire| acquire.endpoint = Label::new(endpoint).unwrap());
+                modify_request(acquire(None), |acquire| acquire.endpoint = Label::new(endpoint).unwrap());
             let permit = expect_grant(&cluster.call_leader(request)).permit;
             let answer = VendorAnswer { wait: Some(Nanos::from_secs(20)), ..VendorAnswer::default() };
             let refused = Release {
@@ -131,7 +131,7 @@ fn a_pause_caused_by_vendor_throttling_survives_a_change_of_leader() {
         }
         cluster.assert_converges();
         let to_other_endpoint =
-            || modify_request(acquire(NO_ID), |acquire| acquire.endpoint = Label::new("d").unwrap());
+            || modify_request(acquire(None), |acquire| acquire.endpoint = Label::new("d").unwrap());
 
         // The next leader enforces the pause, even for another endpoint.
         let leader = cluster.wait_for_leader();

@@ -29,7 +29,7 @@ fn operation_names_are_matched_to_limits_case_insensitively() {
     resource.limits[0].operations = vec![Label::new("search/*").unwrap()];
     cluster.call_leader(create_resource(resource));
     let search = |operation| {
-        modify_request(acquire(NO_ID), |acquire| acquire.operation = Label::new(operation).unwrap())
+        modify_request(acquire(None), |acquire| acquire.operation = Label::new(operation).unwrap())
     };
     expect_grant(&cluster.call_leader(search("Search/contacts")));
     assert!(is_denied(&cluster.call_leader(search("search/contacts"))));
@@ -42,7 +42,7 @@ fn an_operation_that_the_resource_does_not_know_is_reported() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     let label = |text: &str| Label::new(text).unwrap();
     let call =
-        |operation: &str| modify_request(acquire(NO_ID), |acquire| acquire.operation = label(operation));
+        |operation: &str| modify_request(acquire(None), |acquire| acquire.operation = label(operation));
     let mut resource = resource_with_slots(10);
     resource.limits[0].operations = vec![label("search")];
     cluster.call_leader(command(Command::from(resource.clone())));
@@ -79,7 +79,7 @@ fn a_single_node_grants_permits_and_remembers_them_after_a_crash() {
         cluster.acquire_permit();
         cluster.crash(1);
         cluster.restart(1);
-        assert!(is_denied(&cluster.call_leader(acquire(NO_ID))));
+        assert!(is_denied(&cluster.call_leader(acquire(None))));
     });
 }
 
@@ -89,7 +89,7 @@ fn a_follower_rejects_a_request_and_names_the_leader() {
     let follower = cluster.follower();
     let leader = cluster.wait_for_leader();
     cluster.run_ms(200);
-    let call = cluster.send_call(follower, acquire(NO_ID));
+    let call = cluster.send_call(follower, acquire(None));
     assert_eq!(cluster.reply(call), Some(&Err(ReplicaError::NotLeader { leader: Some(leader) })));
 }
 
@@ -110,7 +110,7 @@ fn requests_are_batched_while_two_entries_are_uncommitted() {
         let calls: Vec<_> = (0..10)
             .map(|_| {
                 cluster.run_ms(10);
-                cluster.send_call(leader, acquire(NO_ID))
+                cluster.send_call(leader, acquire(None))
             })
             .collect();
         cluster.run_until("all answers", |cluster| calls.iter().all(|call| cluster.reply(*call).is_some()));
@@ -138,10 +138,10 @@ fn a_large_batch_is_proposed_without_waiting_for_earlier_entries() {
 
         // Propose two entries, after which the leader holds small entries back until one commits.
         for _ in 0..2 {
-            cluster.send_call(leader, acquire(NO_ID));
+            cluster.send_call(leader, acquire(None));
             cluster.run_ms(10);
         }
-        let batch: Vec<_> = (0..1_100).map(|_| cluster.send_call(leader, acquire(NO_ID))).collect();
+        let batch: Vec<_> = (0..1_100).map(|_| cluster.send_call(leader, acquire(None))).collect();
         cluster.run_ms(330);
         let answered = batch.iter().filter(|call| cluster.reply(**call).is_some()).count();
 
@@ -158,7 +158,7 @@ fn a_denied_request_appends_no_raft_log_entry() {
     let leader = cluster.wait_for_leader();
     let index_before = cluster.commit_index(leader);
     for _ in 0..100 {
-        assert!(is_denied(&cluster.call_leader(acquire(NO_ID))));
+        assert!(is_denied(&cluster.call_leader(acquire(None))));
     }
     assert_eq!(cluster.commit_index(leader), index_before);
 }
@@ -167,13 +167,13 @@ fn a_denied_request_appends_no_raft_log_entry() {
 fn a_retried_request_is_written_to_the_log_even_if_it_is_denied() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     cluster.call_leader(create_resource_with_slots(1));
-    let permit = expect_grant(&cluster.call_leader(acquire("a"))).permit;
+    let permit = expect_grant(&cluster.call_leader(acquire(Some("a")))).permit;
     let leader = cluster.wait_for_leader();
     let index_before = cluster.commit_index(leader);
-    let replay = cluster.call_leader(retry_acquire("a"));
+    let replay = cluster.call_leader(retry_acquire(Some("a")));
     assert_eq!(expect_grant(&replay).permit, permit);
     assert!(expect_grant(&replay).replayed);
-    assert!(is_denied(&cluster.call_leader(retry_acquire("b"))));
+    assert!(is_denied(&cluster.call_leader(retry_acquire(Some("b")))));
     assert_eq!(cluster.commit_index(leader), index_before + 2);
 }
 
@@ -183,7 +183,7 @@ fn simultaneous_calls_share_a_log_entry() {
     cluster.call_leader(create_resource_with_slots(1_000));
     let leader = cluster.wait_for_leader();
     let index_before = cluster.commit_index(leader);
-    let calls: Vec<_> = (0..500).map(|_| cluster.send_call(leader, acquire(NO_ID))).collect();
+    let calls: Vec<_> = (0..500).map(|_| cluster.send_call(leader, acquire(None))).collect();
     cluster.run_ms(200);
     for call in calls {
         expect_grant(cluster.expect_reply(call));
@@ -221,12 +221,12 @@ fn a_grant_that_cannot_be_delivered_to_its_caller_frees_its_slot() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     cluster.call_leader(create_resource_with_slots(1));
     let leader = cluster.wait_for_leader();
-    let call = cluster.send_call(leader, acquire("a"));
+    let call = cluster.send_call(leader, acquire(Some("a")));
     cluster.abandon(call);
     cluster.run_ms(500);
     assert!(cluster.held_permits().is_empty());
     assert_eq!(cluster.returned_permit_count, 1);
-    expect_grant(&cluster.call_leader(acquire("b")));
+    expect_grant(&cluster.call_leader(acquire(Some("b"))));
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn release_with(permit: PermitId, outcome: CallOutcome, cost: Option<u64>) -> Ca
 }
 
 fn acquire_as(consumer: &str, cost: u64) -> Call {
-    modify_request(acquire(NO_ID), |acquire| {
+    modify_request(acquire(None), |acquire| {
         acquire.consumer = Label::new(consumer).unwrap();
         acquire.cost = cost;
     })
@@ -78,8 +78,10 @@ fn every_node_records_the_same_usage_history() {
 
         // Queue two requests that cost more than the bucket has left.
         for id in ["a", "b"] {
-            cluster
-                .send_call(leader, modify_request(acquire_waiting(id, 60_000), |acquire| acquire.cost = 5));
+            cluster.send_call(
+                leader,
+                modify_request(acquire_waiting(Some(id), 60_000), |acquire| acquire.cost = 5),
+            );
         }
         cluster.run_ms(21_000);
         cluster.assert_converges();
@@ -128,7 +130,7 @@ fn queue_lengths_are_recorded_at_most_once_per_interval() {
         cluster.call_leader(create_resource_with_slots(1));
         let held = cluster.acquire_permit();
         let leader = cluster.wait_for_leader();
-        cluster.send_call(leader, acquire_waiting("next", 60_000));
+        cluster.send_call(leader, acquire_waiting(Some("next"), 60_000));
 
         // Write many entries around the times at which a sample is due. Only one of them may carry it.
         for _ in 0..2 {

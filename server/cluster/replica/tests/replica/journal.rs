@@ -10,8 +10,6 @@ use tollgate_replica::{
 };
 use tollgate_sim::memory_store::MemoryStore;
 
-const NO_INITIAL_STATE: Option<WriteBatch> = None;
-
 fn batch_at_index(index: u64) -> WriteBatch {
     let entry = Entry { index, term: 1, ..Entry::default() };
     WriteBatch { number: index, entries: vec![entry], ..WriteBatch::default() }
@@ -20,14 +18,12 @@ fn batch_at_index(index: u64) -> WriteBatch {
 #[test]
 fn the_loss_of_a_written_journal_is_detected() {
     let disk = MemoryStore::new();
-    let (mut journal, recovered) = Journal::open(disk.clone(), NO_INITIAL_STATE).unwrap();
+    let (mut journal, recovered) = Journal::open(disk.clone(), None).unwrap();
     assert!(recovered.is_fresh());
-    drop(
-        Journal::open(disk.clone(), NO_INITIAL_STATE).expect("a journal that was never written opens again"),
-    );
+    drop(Journal::open(disk.clone(), None).expect("a journal that was never written opens again"));
     journal.write(&[batch_at_index(1)]).unwrap();
     disk.lose_log();
-    assert!(matches!(Journal::open(disk, NO_INITIAL_STATE), Err(Fatal::LostLog { .. })));
+    assert!(matches!(Journal::open(disk, None), Err(Fatal::LostLog { .. })));
 }
 
 #[test]
@@ -36,11 +32,11 @@ fn a_journal_recovers_its_entries_even_if_its_marker_is_missing() {
 
     // Write to the disk directly, so that the marker is missing.
     disk.clone().write(&[batch_at_index(1)]).unwrap();
-    let (_, recovered) = Journal::open(disk.clone(), NO_INITIAL_STATE).unwrap();
+    let (_, recovered) = Journal::open(disk.clone(), None).unwrap();
     assert_eq!(recovered.entries.len(), 1);
     disk.lose_log();
     assert!(
-        matches!(Journal::open(disk, NO_INITIAL_STATE), Err(Fatal::LostLog { .. })),
+        matches!(Journal::open(disk, None), Err(Fatal::LostLog { .. })),
         "opening must restore the marker"
     );
 }
@@ -48,14 +44,14 @@ fn a_journal_recovers_its_entries_even_if_its_marker_is_missing() {
 #[test]
 fn recovery_ignores_entries_that_a_failed_sync_left_in_the_page_cache() {
     let disk = MemoryStore::new();
-    let (mut journal, _) = Journal::open(disk.clone(), NO_INITIAL_STATE).unwrap();
+    let (mut journal, _) = Journal::open(disk.clone(), None).unwrap();
     journal.write(&[batch_at_index(1)]).unwrap();
     disk.write_unsynced(batch_at_index(2));
     disk.fail_sync();
     assert_eq!(disk.load().entries.len(), 2, "the page cache still has the unwritten entry");
 
     // Recovery skips the unsynced entry, so it can be written again durably.
-    let (mut journal, recovered) = Journal::open(disk.clone(), NO_INITIAL_STATE).unwrap();
+    let (mut journal, recovered) = Journal::open(disk.clone(), None).unwrap();
     assert_eq!(recovered.entries.len(), 1);
     journal.write(&[batch_at_index(2), batch_at_index(3)]).unwrap();
     disk.cut_power();

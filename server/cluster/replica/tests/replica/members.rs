@@ -192,7 +192,7 @@ fn a_node_elected_during_its_own_removal_steps_down() {
         for _ in 0..3_000 {
             cluster.run_ms(1);
             if let Some(leader) = cluster.leader() {
-                cluster.send_call(leader, acquire(NO_ID));
+                cluster.send_call(leader, acquire(None));
             }
         }
         assert!(matches!(cluster.exit_result(removed), None | Some(Err(Fatal::Removed(_)))), "seed {seed}");

@@ -133,7 +133,7 @@ fn malformed_raft_messages_do_not_change_the_state() {
 
         // Grant some permits, so that there is state to lose.
         for request_id in ["kept", "kept, too"] {
-            expect_grant(&cluster.call_leader(acquire(request_id)));
+            expect_grant(&cluster.call_leader(acquire(Some(request_id))));
         }
         let before = converged_state_machines(&mut cluster);
 

@@ -37,7 +37,7 @@ fn in_session(mut request: Call) -> Call {
 
 /// A permit request for a vendor call, which may wait for a minute. Its request id starts with the session's id.
 fn session_request(number: u32) -> Call {
-    in_session(acquire_waiting(&format!("{SESSION}-{number}"), MINUTE_MS))
+    in_session(acquire_waiting(Some(&format!("{SESSION}-{number}")), MINUTE_MS))
 }
 
 fn heartbeat(permits: &[PermitId]) -> Call {
@@ -68,12 +68,12 @@ fn a_session_timeout_frees_only_the_slots_that_depend_on_its_heartbeats() {
         // Only the first permit depends on heartbeats. The others have a request id without the session's prefix, a coalesce
         // key, or no session.
         let call_permit = acquire_with(&mut cluster, session_request(1));
-        let plain = acquire_with(&mut cluster, in_session(acquire("plain")));
+        let plain = acquire_with(&mut cluster, in_session(acquire(Some("plain"))));
         let shared = acquire_with(
             &mut cluster,
             modify_request(session_request(2), |acquire| acquire.coalesce_key = CoalesceKey::new("key").ok()),
         );
-        let without_session = acquire_with(&mut cluster, acquire(&format!("{SESSION}-3")));
+        let without_session = acquire_with(&mut cluster, acquire(Some(&format!("{SESSION}-3"))));
 
         // The slot is still held 5.5 s after the last heartbeat, and is free after 6.5 s.
         send_heartbeats_for_secs(&mut cluster, 15, &heartbeat(&[call_permit, plain, shared]));
@@ -92,7 +92,7 @@ fn a_session_timeout_frees_only_the_slots_that_depend_on_its_heartbeats() {
 fn a_concurrency_permit_has_a_send_deadline_only_if_it_depends_on_heartbeats() {
     let (mut cluster, _) = cluster_with_slots(1, 2);
     assert_eq!(expect_grant(&cluster.call_leader(session_request(1))).use_within, Some(Nanos::from_secs(3)));
-    assert_eq!(expect_grant(&cluster.call_leader(in_session(acquire("plain")))).use_within, None);
+    assert_eq!(expect_grant(&cluster.call_leader(in_session(acquire(Some("plain"))))).use_within, None);
 }
 
 #[test]
@@ -100,8 +100,8 @@ fn a_retry_gets_an_expired_permit_if_its_original_slot_was_reassigned() {
     let (mut cluster, _) = cluster_with_slots(1, 1);
     acquire_with(&mut cluster, session_request(1));
     cluster.run_ms(7_000);
-    acquire_with(&mut cluster, acquire(NO_ID));
-    let replay = cluster.call_leader(in_session(retry_acquire(&format!("{SESSION}-1"))));
+    acquire_with(&mut cluster, acquire(None));
+    let replay = cluster.call_leader(in_session(retry_acquire(Some(&format!("{SESSION}-1")))));
     assert!(expect_grant(&replay).replayed);
     assert_eq!(expect_grant(&replay).use_within, Some(Nanos::ZERO));
 }
@@ -110,11 +110,11 @@ fn a_retry_gets_an_expired_permit_if_its_original_slot_was_reassigned() {
 fn a_queued_request_is_skipped_until_the_heartbeats_of_its_worker_resume() {
     for_each_seed(|seed| {
         let (mut cluster, leader) = cluster_with_slots(seed, 1);
-        let holder = acquire_with(&mut cluster, acquire(NO_ID));
+        let holder = acquire_with(&mut cluster, acquire(None));
         let silent_request = cluster.send_call(leader, session_request(1));
         cluster.run_ms(100);
-        let second = cluster.send_call(leader, acquire_waiting("second", MINUTE_MS));
-        let third = cluster.send_call(leader, acquire_waiting("third", MINUTE_MS));
+        let second = cluster.send_call(leader, acquire_waiting(Some("second"), MINUTE_MS));
+        let third = cluster.send_call(leader, acquire_waiting(Some("third"), MINUTE_MS));
 
         // The first worker sends no heartbeats, so the slot goes to the second request.
         cluster.run_ms(20_000);
@@ -133,8 +133,8 @@ fn a_queued_request_is_skipped_until_the_heartbeats_of_its_worker_resume() {
 #[test]
 fn a_request_skipped_for_missing_heartbeats_does_not_stay_queued_forever() {
     let (mut cluster, leader) = cluster_with_slots(1, 1);
-    let holder = acquire_with(&mut cluster, acquire(NO_ID));
-    let timed_out = cluster.send_call(leader, in_session(acquire_waiting("short", 4_000)));
+    let holder = acquire_with(&mut cluster, acquire(None));
+    let timed_out = cluster.send_call(leader, in_session(acquire_waiting(Some("short"), 4_000)));
     let cancelled = cluster.send_call(leader, session_request(1));
     cluster.run_ms(3_000);
     cluster.call_leader(release(holder));
@@ -149,7 +149,7 @@ fn a_request_skipped_for_missing_heartbeats_does_not_stay_queued_forever() {
     assert_eq!(cluster.commit_index(leader), commit_index_before);
 
     // A skipped request also fails when its leader steps down.
-    acquire_with(&mut cluster, acquire(NO_ID));
+    acquire_with(&mut cluster, acquire(None));
     let orphaned = cluster.send_call(leader, session_request(2));
     cluster.run_ms(3_000);
     cluster.isolate(leader);
@@ -214,7 +214,7 @@ fn a_heartbeat_affects_only_the_permits_of_its_own_team() {
     let own = tokens::create(&mut cluster, "own", "**", tokens::HALF_SHARE_PERCENT);
     let other = tokens::create(&mut cluster, "other", "**", tokens::HALF_SHARE_PERCENT);
     let call_permit = acquire_with(&mut cluster, tokens::with_token(own, session_request(1)));
-    let plain = acquire_with(&mut cluster, tokens::with_token(own, acquire(&format!("{SESSION}-2"))));
+    let plain = acquire_with(&mut cluster, tokens::with_token(own, acquire(Some(&format!("{SESSION}-2")))));
     send_heartbeats_for_secs(&mut cluster, 7, &tokens::with_token(other, heartbeat(&[call_permit, plain])));
     assert_eq!(cluster.held_permits(), [plain], "another team's heartbeat must not keep a slot");
     cluster.run_ms(10_000);
@@ -244,7 +244,7 @@ fn cluster_with_a_cancelled_call() -> (Cluster, NodeId, PermitId) {
     let slots = LimitKind::Concurrency(Concurrency::new(1, LEASE));
     cluster.call_leader(command(resource_with_limit("slots", slots).into()));
     for took_ms in [10_000].into_iter().chain([100; 100]) {
-        let permit = acquire_with(&mut cluster, acquire(NO_ID));
+        let permit = acquire_with(&mut cluster, acquire(None));
         cluster.run_ms(took_ms);
         cluster.call_leader(release(permit));
     }
@@ -260,7 +260,7 @@ fn the_cancelled_call_of_a_worker_that_shuts_down_may_be_a_long_one() {
     let (mut cluster, _, permit) = cluster_with_a_cancelled_call();
     // While it shuts down, the worker finishes other calls, and checks whether its cancelled requests were granted.
     send_heartbeats_for_secs(&mut cluster, 2, &heartbeat(&[]));
-    cluster.call_leader(in_session(retry_acquire("cancelled")));
+    cluster.call_leader(in_session(retry_acquire(Some("cancelled"))));
     cluster.run_ms(7_000);
     assert_eq!(cluster.held_permits(), [permit]);
     cluster.run_ms(2_000);
@@ -280,7 +280,7 @@ fn the_cancelled_call_of_a_worker_that_goes_on_frees_its_slot_soon() {
 
 /// Attempt `number` of a request, as a long poll of a second that states no earlier wait.
 fn long_poll(number: u32) -> Call {
-    let mut request = acquire_waiting("polled", MINUTE_MS);
+    let mut request = acquire_waiting(Some("polled"), MINUTE_MS);
     if let Call::Command { attempt, wait: Some(wait), .. } = &mut request {
         *attempt = number;
         wait.long_poll = Some(Nanos::from_secs(1));
@@ -291,10 +291,10 @@ fn long_poll(number: u32) -> Call {
 #[test]
 fn a_long_poll_passes_its_place_to_its_next_attempt() {
     let (mut cluster, leader) = cluster_with_slots(1, 1);
-    let holder = acquire_with(&mut cluster, acquire(NO_ID));
+    let holder = acquire_with(&mut cluster, acquire(None));
     let first_poll = cluster.send_call(leader, long_poll(1));
     cluster.run_ms(100);
-    let later_request = cluster.send_call(leader, acquire_waiting("later", MINUTE_MS));
+    let later_request = cluster.send_call(leader, acquire_waiting(Some("later"), MINUTE_MS));
     cluster.run_ms(900);
     let second_poll = cluster.send_call(leader, long_poll(2));
     cluster.run_ms(100);

@@ -22,7 +22,7 @@ fn elections_under_load(cluster: &mut Cluster, ms: u64) -> u64 {
     let before = term(cluster);
     for _ in 0..ms / 100 {
         let leader = cluster.wait_for_leader();
-        cluster.send_call(leader, acquire(NO_ID));
+        cluster.send_call(leader, acquire(None));
         cluster.run_ms(100);
     }
     term(cluster) - before
@@ -63,9 +63,9 @@ fn a_request_in_flight_during_a_leadership_transfer_is_granted_only_once() {
     for_each_seed(|seed| {
         let (mut cluster, slow, _) = idle_cluster(seed, 3);
         cluster.set_write_delay_ms(slow, 60_000);
-        cluster.send_call(slow, acquire("open"));
+        cluster.send_call(slow, acquire(Some("open")));
         cluster.run_until("another leader", |cluster| cluster.leader().is_some_and(|id| id != slow));
-        let retried = cluster.call_leader(retry_acquire("open"));
+        let retried = cluster.call_leader(retry_acquire(Some("open")));
         assert!(expect_grant(&retried).replayed, "seed {seed}");
         assert_eq!(cluster.held_permits(), [expect_grant(&retried).permit], "seed {seed}");
     });

@@ -49,7 +49,7 @@ fn renew(permit: PermitId) -> Call {
 }
 
 fn acquire_coalesced(key: &str) -> Call {
-    modify_request(acquire(NO_ID), |acquire| acquire.coalesce_key = CoalesceKey::new(key).ok())
+    modify_request(acquire(None), |acquire| acquire.coalesce_key = CoalesceKey::new(key).ok())
 }
 
 fn release_with_result(cluster: &mut Cluster, token: TokenId, permit: PermitId, response: &str) {
@@ -86,7 +86,7 @@ fn assert_snapshot_round_trips(limiter: &Limiter) {
 fn a_team_cannot_renew_or_release_another_teams_permit() {
     let cluster = &mut cluster_with_slots(LogVersion::LATEST, 2);
     let [red, blue, operator] = ["red", "blue", "operator"].map(|name| create_token(cluster, name, None));
-    let permit = expect_grant(&cluster.call_leader(with_token(red, acquire(NO_ID)))).permit;
+    let permit = expect_grant(&cluster.call_leader(with_token(red, acquire(None)))).permit;
     for call in [renew(permit), release(permit), release(PermitId(99))] {
         assert_eq!(run_command(cluster, with_token(blue, call)), Err(CommandError::PermitEnded));
     }
@@ -109,7 +109,7 @@ fn a_team_cannot_renew_or_release_another_teams_permit() {
     // Another team also cannot release the next permit id while its grant is being committed.
     let leader = cluster.wait_for_leader();
     let next = PermitId(permit.0 + 1);
-    let grant = cluster.send_call(leader, with_token(red, acquire(NO_ID)));
+    let grant = cluster.send_call(leader, with_token(red, acquire(None)));
     assert_eq!(run_command(cluster, with_token(blue, release(next))), Err(CommandError::PermitEnded));
     cluster.wait_for_reply(grant);
     run_command(cluster, with_token(red, renew(next))).unwrap();
@@ -121,7 +121,7 @@ fn coalesced_calls_and_cached_results_are_not_shared_between_teams() {
     let [red, blue, operator] = ["red", "blue", "operator"].map(|name| create_token(cluster, name, None));
     let call = expect_grant(&cluster.call_leader(with_token(red, acquire_coalesced("contact/42")))).permit;
     let leader = cluster.wait_for_leader();
-    let waiting_lookup = modify_request(acquire_waiting("mate", 60_000), |acquire| {
+    let waiting_lookup = modify_request(acquire_waiting(Some("mate"), 60_000), |acquire| {
         acquire.coalesce_key = CoalesceKey::new("contact/42").ok()
     });
     let teammate = cluster.send_call(leader, with_token(red, waiting_lookup));
@@ -150,7 +150,7 @@ fn a_team_keeps_its_permits_and_cached_results_when_its_token_is_rotated() {
     let cluster = &mut cluster_with_slots(LogVersion::LATEST, 9);
     let revoke = |name| command(Command::RevokeToken(TokenName::new(name).unwrap()));
     let old_token = create_token(cluster, "red", None);
-    let permit = expect_grant(&cluster.call_leader(with_token(old_token, acquire("import-1")))).permit;
+    let permit = expect_grant(&cluster.call_leader(with_token(old_token, acquire(Some("import-1"))))).permit;
     assert_eq!(cached_or_store(cluster, old_token, "contact/42", "salary"), None);
 
     // Rotate the token: add a second token to the team, and revoke the first.
@@ -158,7 +158,7 @@ fn a_team_keeps_its_permits_and_cached_results_when_its_token_is_rotated() {
     cluster.call_leader(revoke("red"));
     run_command(cluster, with_token(new_token, renew(permit))).unwrap();
     assert_eq!(
-        expect_grant(&cluster.call_leader(with_token(new_token, retry_acquire("import-1")))).permit,
+        expect_grant(&cluster.call_leader(with_token(new_token, retry_acquire(Some("import-1"))))).permit,
         permit
     );
     assert_eq!(cached_or_store(cluster, new_token, "contact/42", "").as_deref(), Some("salary"));
@@ -217,6 +217,6 @@ fn existing_permits_and_cached_results_stay_accessible_after_the_upgrade_to_team
     assert_snapshot_round_trips(cluster.replica(leader).machine().limiter());
 
     // A permit from after the upgrade belongs to one team.
-    let later = expect_grant(&cluster.call_leader(with_token(red, acquire(NO_ID)))).permit;
+    let later = expect_grant(&cluster.call_leader(with_token(red, acquire(None)))).permit;
     assert_eq!(run_command(cluster, with_token(blue, renew(later))), Err(CommandError::PermitEnded));
 }

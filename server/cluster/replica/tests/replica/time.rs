@@ -11,7 +11,7 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// A request that always writes a log entry, because a retry goes through the log even if it is denied.
 fn logged_request() -> Call {
-    retry_acquire(NO_ID)
+    retry_acquire(None)
 }
 
 /// Writes a log entry, and returns its cluster time in milliseconds.
@@ -146,7 +146,7 @@ fn nothing_is_granted_after_a_full_outage_until_cluster_time_has_caught_up() {
         cluster.sends_status_reports = false;
         (1..=3).for_each(|id| cluster.restart(id));
         let leader = cluster.wait_for_leader();
-        let first = cluster.send_call(leader, acquire("first"));
+        let first = cluster.send_call(leader, acquire(Some("first")));
         cluster.run_ms(300);
         cluster.sends_status_reports = true;
         cluster.wait_for_reply(first);
@@ -154,7 +154,7 @@ fn nothing_is_granted_after_a_full_outage_until_cluster_time_has_caught_up() {
 
         // Check that the slot is still held. If the outage had been credited after the grant, the lease would have expired.
         expect_grant(cluster.expect_reply(first));
-        let second = cluster.call_leader(acquire("second"));
+        let second = cluster.call_leader(acquire(Some("second")));
         assert!(is_denied(&second), "seed {seed}: {second:?}");
     });
 }

@@ -51,7 +51,7 @@ fn a_deposed_leader_replies_not_leader_to_calls_with_its_successors_tokens_or_pe
         let deposed = cluster.wait_for_leader();
         cluster.isolate(deposed);
         cluster.run_until("another leader", |cluster| cluster.leader() != Some(deposed));
-        let permit = expect_grant(&cluster.call_leader(with_token(old_token, acquire(NO_ID)))).permit;
+        let permit = expect_grant(&cluster.call_leader(with_token(old_token, acquire(None)))).permit;
 
         // The test proves something only if the deposed node still believes that it leads.
         if cluster.replica(deposed).is_serving() {
@@ -59,7 +59,7 @@ fn a_deposed_leader_replies_not_leader_to_calls_with_its_successors_tokens_or_pe
         }
         let release = cluster.send_call(deposed, with_token(old_token, release(permit)));
         let new_token = create(&mut cluster, "newest", "salesforce/**", HALF_SHARE_PERCENT);
-        let acquire = cluster.send_call(deposed, with_token(new_token, acquire(NO_ID)));
+        let acquire = cluster.send_call(deposed, with_token(new_token, acquire(None)));
         cluster.run_ms(3_000);
         for call in [release, acquire] {
             let reply = cluster.reply(call);

@@ -70,7 +70,7 @@ fn a_released_slot_goes_to_the_oldest_waiter_at_once() {
         let calls: Vec<_> = (0..5)
             .map(|number| {
                 cluster.run_ms(10);
-                cluster.send_call(leader, acquire_waiting(&format!("r{number}"), MINUTE_MS))
+                cluster.send_call(leader, acquire_waiting(Some(&format!("r{number}")), MINUTE_MS))
             })
             .collect();
         cluster.run_ms(500);
@@ -91,10 +91,10 @@ fn a_released_slot_skips_a_waiter_whose_operation_is_paused_by_a_429() {
         let with_operation = |call, operation| {
             modify_request(call, |acquire| acquire.operation = Label::new(operation).unwrap())
         };
-        let permit = expect_grant(&cluster.call_leader(with_operation(acquire(NO_ID), "audit"))).permit;
+        let permit = expect_grant(&cluster.call_leader(with_operation(acquire(None), "audit"))).permit;
         let [refused, other] = ["audit", "pulls"].map(|operation| {
-            let call =
-                cluster.send_call(leader, with_operation(acquire_waiting(operation, MINUTE_MS), operation));
+            let call = cluster
+                .send_call(leader, with_operation(acquire_waiting(Some(operation), MINUTE_MS), operation));
             cluster.run_ms(100);
             call
         });
@@ -116,7 +116,7 @@ fn a_release_writes_one_log_entry_however_many_requests_wait() {
     let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
     let holder = cluster.acquire_permit();
     let calls: Vec<_> =
-        (0..200).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+        (0..200).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
     cluster.run_ms(500);
     let before = cluster.commit_index(leader);
     cluster.send_call(leader, release(holder));
@@ -132,7 +132,7 @@ fn an_expired_lease_passes_its_slot_to_the_next_waiter() {
         let mut cluster = Cluster::three_nodes(seed);
         let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
         cluster.acquire_permit();
-        let call = cluster.send_call(leader, acquire_waiting("a", 2 * MINUTE_MS));
+        let call = cluster.send_call(leader, acquire_waiting(Some("a"), 2 * MINUTE_MS));
         cluster.run_ms(MINUTE_MS / 2);
         let after_ms = wait_for_grant_ms(&mut cluster, call) + MINUTE_MS / 2;
         assert!((MINUTE_MS - 100..=MINUTE_MS + ONE_COMMIT_MS).contains(&after_ms), "seed {seed}: {after_ms}");
@@ -148,7 +148,7 @@ fn a_waiter_is_granted_when_the_next_window_opens() {
         resource_with_limit("window", LimitKind::FixedWindow(window)),
     );
     cluster.acquire_permit();
-    let call = cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS));
+    let call = cluster.send_call(leader, acquire_waiting(None, MINUTE_MS));
     let after_ms = wait_for_grant_ms(&mut cluster, call);
     assert!((4_900..=5_000 + ONE_COMMIT_MS).contains(&after_ms), "{after_ms}");
 }
@@ -160,12 +160,12 @@ fn a_waiter_is_granted_when_a_pause_ends_or_a_limit_is_raised() {
     let pause = Pause { left: Some(Nanos::from_secs(3)), reason: Label::default() };
     let pause_command = PauseResource { resource: resource_name(), key: Label::default(), pause };
     cluster.call_leader(command(Command::PauseResource(pause_command)));
-    let call = cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS));
+    let call = cluster.send_call(leader, acquire_waiting(None, MINUTE_MS));
     let after_ms = wait_for_grant_ms(&mut cluster, call);
     assert!((2_900..=3_000 + ONE_COMMIT_MS).contains(&after_ms), "{after_ms}");
 
     // A second request waits for the slot, until the limit is raised to two slots.
-    let call = cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS));
+    let call = cluster.send_call(leader, acquire_waiting(None, MINUTE_MS));
     cluster.run_ms(1_000);
     assert_eq!(cluster.reply(call), None);
     let generation = current_generation(&cluster, leader);
@@ -182,7 +182,7 @@ fn simultaneous_requests_that_lose_the_race_for_a_slot_are_queued_and_granted_la
 
         // When they are proposed, the state has room for each of them.
         let calls: Vec<_> =
-            (0..5).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+            (0..5).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
         for call in calls {
             wait_for_grant_ms(&mut cluster, call);
             let permit = expect_grant(cluster.expect_reply(call)).permit;
@@ -196,11 +196,11 @@ fn a_small_new_request_does_not_overtake_a_large_waiting_request() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     let leader =
         create_resource_and_get_leader(&mut cluster, token_bucket_resource(10, Nanos::from_millis(100)));
-    expect_grant(&cluster.call_leader(modify_request(acquire(NO_ID), |acquire| acquire.cost = 10)));
+    expect_grant(&cluster.call_leader(modify_request(acquire(None), |acquire| acquire.cost = 10)));
     let large = cluster
-        .send_call(leader, modify_request(acquire_waiting(NO_ID, MINUTE_MS), |acquire| acquire.cost = 5));
+        .send_call(leader, modify_request(acquire_waiting(None, MINUTE_MS), |acquire| acquire.cost = 5));
     cluster.run_ms(250);
-    let small = cluster.send_call(leader, acquire(NO_ID));
+    let small = cluster.send_call(leader, acquire(None));
     cluster.run_ms(100);
     let (denial, waited) = expect_denial(reply_if_any(&cluster, small));
     assert_eq!((&denial.reason, waited), (&DenialReason::OthersWait, Nanos::ZERO));
@@ -208,7 +208,7 @@ fn a_small_new_request_does_not_overtake_a_large_waiting_request() {
 
     // The queue is empty now, so the next small request is granted at once.
     cluster.run_ms(200);
-    let small = cluster.send_call(leader, acquire(NO_ID));
+    let small = cluster.send_call(leader, acquire(None));
     assert!(wait_for_grant_ms(&mut cluster, small) <= ONE_COMMIT_MS);
 }
 
@@ -226,15 +226,15 @@ fn a_freed_slot_skips_a_queued_request_whose_access_token_is_over_its_quota() {
     })));
 
     let holder = cluster.acquire_permit();
-    let refused = cluster.send_call(leader, with_token(acquire_waiting("first", MINUTE_MS)));
+    let refused = cluster.send_call(leader, with_token(acquire_waiting(Some("first"), MINUTE_MS)));
     cluster.run_ms(10);
-    let next = cluster.send_call(leader, acquire_waiting("second", MINUTE_MS));
+    let next = cluster.send_call(leader, acquire_waiting(Some("second"), MINUTE_MS));
 
     // While its request waits, the token uses up its share of leases at another resource.
     for _ in 0..10_000 {
         cluster.send_call(
             leader,
-            with_token(modify_request(acquire(NO_ID), |acquire| acquire.resource = large_resource.clone())),
+            with_token(modify_request(acquire(None), |acquire| acquire.resource = large_resource.clone())),
         );
     }
     cluster.run_ms(500);
@@ -262,7 +262,7 @@ fn a_slot_goes_to_the_next_queued_request_if_the_first_is_throttled_during_its_c
             cluster.run_ms(10);
             cluster.send_call(
                 leader,
-                modify_request(acquire_waiting(NO_ID, MINUTE_MS), |acquire| acquire.key = key),
+                modify_request(acquire_waiting(None, MINUTE_MS), |acquire| acquire.key = key),
             )
         });
 
@@ -290,7 +290,7 @@ fn every_queued_request_is_granted_even_if_slots_are_freed_during_other_commits(
         let mut cluster = Cluster::three_nodes(seed);
         let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(3));
         let mut pending: Vec<_> =
-            (0..30).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+            (0..30).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
 
         // Release each permit at once. Every freed slot must go to a waiting request, even while other entries are in flight.
         let start_ms = cluster.now_ms;
@@ -317,7 +317,7 @@ fn a_token_refilled_during_a_commit_is_granted_to_the_next_queued_request() {
         let leader =
             create_resource_and_get_leader(&mut cluster, token_bucket_resource(1, Nanos::from_millis(3)));
         let calls: Vec<_> =
-            (0..100).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+            (0..100).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
         let start_ms = cluster.now_ms;
         for call in calls {
             wait_for_grant_ms(&mut cluster, call);
@@ -334,7 +334,7 @@ fn releasing_two_slots_proposes_only_two_grants_although_ten_requests_are_waitin
         let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(2));
         let held = [0, 1].map(|_| cluster.acquire_permit());
         for _ in 0..10 {
-            cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS));
+            cluster.send_call(leader, acquire_waiting(None, MINUTE_MS));
         }
         cluster.run_ms(500);
         let before = cluster.committed_commands;

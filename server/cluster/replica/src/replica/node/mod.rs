@@ -100,10 +100,9 @@ pub struct Node<C> {
 impl<C> Node<C> {
     /// Creates a node from the state that was recovered from disk.
     pub fn new(config: ReplicaConfig, recovered: Recovered, logger: &slog::Logger) -> Result<Node<C>, Fatal> {
-        let machine = match recovered.log_start.snapshot_index {
-            // There is no snapshot yet.
-            0 => Machine::default(),
-            index => read_snapshot(index, &recovered.snapshot)?,
+        let machine = match recovered.log_start.snapshot() {
+            None => Machine::default(),
+            Some(index) => read_snapshot(index, &recovered.snapshot)?,
         };
         let log = Log::new(recovered, machine.conf_state()).map_err(Fatal::BrokenLog)?;
         log_version::check_stored_log_version(&machine, &log, config.log_version)?;

@@ -17,9 +17,6 @@ use tollgate_runtime::clock::ClockReading;
 use super::Node;
 use crate::{fatal::Fatal, replica::Effect, storage::WriteBatch};
 
-/// A write number that matches no `Ready`, because Raft numbers them from 1.
-const NO_READY: u64 = 0;
-
 /// Writes that are not durable yet, and the messages that wait for them.
 #[derive(Default)]
 pub struct Writes {
@@ -47,9 +44,10 @@ impl Writes {
     }
 
     /// Removes and returns the oldest pending `Ready`, if its write is durable or it had no write.
-    fn pop_done(&mut self, persisted: u64) -> Option<PendingReady> {
+    fn pop_done(&mut self, persisted: Option<u64>) -> Option<PendingReady> {
         let oldest = self.pending.front()?;
-        if oldest.needs_write && oldest.number > persisted {
+        let is_durable = persisted.is_some_and(|persisted| oldest.number <= persisted);
+        if oldest.needs_write && !is_durable {
             return None;
         }
         self.pending.pop_front()
@@ -119,11 +117,11 @@ impl<C> Node<C> {
             self.effects.push(Effect::Write(batch));
         }
         // No write has become durable, but this `Ready` finishes at once if it needs no write and no earlier write is pending.
-        self.finish_writes(if seeded_bug!("acknowledge-before-fsync") { number } else { NO_READY });
+        self.finish_writes(if seeded_bug!("acknowledge-before-fsync") { Some(number) } else { None });
     }
 
     /// Sends the messages that waited for the writes up to the number `persisted`, and tells Raft that those writes are durable.
-    pub fn finish_writes(&mut self, persisted: u64) {
+    pub fn finish_writes(&mut self, persisted: Option<u64>) {
         let mut last = None;
         while let Some(done) = self.writes.pop_done(persisted) {
             last = Some(done.number);
@@ -145,9 +143,8 @@ impl<C> Node<C> {
             && let Some(log_start) = self.writes.compact.take()
         {
             let hard_state = Some(self.raw.raft.hard_state());
-            // Raft does not wait for this write.
+            // Raft does not wait for this write, so it needs no number.
             self.effects.push(Effect::Write(WriteBatch {
-                number: NO_READY,
                 compact: Some(log_start),
                 hard_state,
                 ..WriteBatch::default()

@@ -8,8 +8,8 @@ fn a_cancelled_request_leaves_the_queue_and_is_never_granted() {
         let mut cluster = Cluster::three_nodes(seed);
         let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
         let holder = cluster.acquire_permit();
-        let first = cluster.send_call(leader, acquire_waiting("first", MINUTE_MS));
-        let second = cluster.send_call(leader, acquire_waiting("second", MINUTE_MS));
+        let first = cluster.send_call(leader, acquire_waiting(Some("first"), MINUTE_MS));
+        let second = cluster.send_call(leader, acquire_waiting(Some("second"), MINUTE_MS));
         cluster.run_ms(100);
         cluster.cancel(leader, first);
         let before = cluster.commit_index(leader);
@@ -31,8 +31,8 @@ fn the_slot_of_a_request_cancelled_during_its_commit_goes_to_the_next_queued_req
         let mut cluster = Cluster::three_nodes(seed);
         let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
         let holder = cluster.acquire_permit();
-        let first = cluster.send_call(leader, acquire_waiting("first", MINUTE_MS));
-        let second = cluster.send_call(leader, acquire_waiting("second", MINUTE_MS));
+        let first = cluster.send_call(leader, acquire_waiting(Some("first"), MINUTE_MS));
+        let second = cluster.send_call(leader, acquire_waiting(Some("second"), MINUTE_MS));
         cluster.send_call(leader, release(holder));
 
         // Cancel at some time between the release and the grant.
@@ -54,7 +54,7 @@ fn deleting_a_resource_fails_its_queued_requests_with_not_found() {
     let mut cluster = Cluster::three_nodes(FIXED_SEED);
     let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
     cluster.acquire_permit();
-    let call = cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS));
+    let call = cluster.send_call(leader, acquire_waiting(None, MINUTE_MS));
     cluster.run_ms(100);
     let generation = current_generation(&cluster, leader);
     let delete = DeleteResource { name: resource_name(), generation, force: false };

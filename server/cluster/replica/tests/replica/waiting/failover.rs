@@ -13,7 +13,7 @@ fn resent_requests_keep_their_order_after_a_change_of_leader() {
                 cluster.run_ms(20);
                 (
                     cluster.now_ms,
-                    cluster.send_call(old_leader, acquire_waiting(&format!("r{number}"), MINUTE_MS)),
+                    cluster.send_call(old_leader, acquire_waiting(Some(&format!("r{number}")), MINUTE_MS)),
                 )
             })
             .collect();
@@ -40,7 +40,7 @@ fn resent_requests_keep_their_order_after_a_change_of_leader() {
             let waited_ms = cluster.now_ms - sent_at_ms;
             calls[number] = cluster.send_call(
                 new_leader,
-                already_waited_ms(waited_ms, acquire_waiting(&format!("r{number}"), MINUTE_MS)),
+                already_waited_ms(waited_ms, acquire_waiting(Some(&format!("r{number}")), MINUTE_MS)),
             );
         }
 
@@ -58,18 +58,18 @@ fn a_retry_gets_its_earlier_grant_without_queueing_again() {
     for_each_seed(|seed| {
         let mut cluster = Cluster::three_nodes(seed);
         let old_leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(1));
-        let first = cluster.send_call(old_leader, acquire_waiting("a", MINUTE_MS));
+        let first = cluster.send_call(old_leader, acquire_waiting(Some("a"), MINUTE_MS));
         cluster.run_ms(1);
-        cluster.send_call(old_leader, acquire_waiting("b", MINUTE_MS));
+        cluster.send_call(old_leader, acquire_waiting(Some("b"), MINUTE_MS));
         cluster.run_ms(seed);
         cluster.crash_keeping_writes(old_leader, usize::from(seed.is_multiple_of(2)));
         let new_leader = cluster.wait_for_leader();
 
         // The retry gets the slot, whether or not its first attempt was committed. It has waited 500 ms, and `b` 499 ms.
-        let retry =
-            cluster.send_call(new_leader, already_waited_ms(500, as_retry(acquire_waiting("a", MINUTE_MS))));
-        let other =
-            cluster.send_call(new_leader, already_waited_ms(499, as_retry(acquire_waiting("b", MINUTE_MS))));
+        let retry = cluster
+            .send_call(new_leader, already_waited_ms(500, as_retry(acquire_waiting(Some("a"), MINUTE_MS))));
+        let other = cluster
+            .send_call(new_leader, already_waited_ms(499, as_retry(acquire_waiting(Some("b"), MINUTE_MS))));
         assert!(wait_for_grant_ms(&mut cluster, retry) <= 400, "seed {seed}");
         if let Some(Ok(reply)) = cluster.reply(first) {
             assert_eq!(expect_grant(reply).permit, expect_grant(cluster.expect_reply(retry)).permit);
@@ -89,7 +89,7 @@ fn an_isolated_leader_fails_its_waiting_requests() {
             create_resource_and_get_leader(&mut cluster, token_bucket_resource(1, Nanos::from_secs(1)));
         cluster.acquire_permit();
         let calls: Vec<_> =
-            (0..3).map(|_| cluster.send_call(old_leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+            (0..3).map(|_| cluster.send_call(old_leader, acquire_waiting(None, MINUTE_MS))).collect();
         cluster.run_ms(10);
         cluster.isolate(old_leader);
         cluster.run_ms(3_000);

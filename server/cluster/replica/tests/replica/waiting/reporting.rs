@@ -11,9 +11,9 @@ fn a_denial_reports_how_many_requests_with_the_same_consumer_and_priority_are_wa
     let from_other_consumer =
         |call| modify_request(call, |acquire| acquire.consumer = Label::new("another").unwrap());
     for call in [
-        acquire_waiting("a", MINUTE_MS),
-        acquire_waiting("b", MINUTE_MS),
-        urgent(acquire_waiting("c", MINUTE_MS)),
+        acquire_waiting(Some("a"), MINUTE_MS),
+        acquire_waiting(Some("b"), MINUTE_MS),
+        urgent(acquire_waiting(Some("c"), MINUTE_MS)),
     ] {
         cluster.send_call(leader, call);
     }
@@ -21,10 +21,10 @@ fn a_denial_reports_how_many_requests_with_the_same_consumer_and_priority_are_wa
 
     // Each denial counts the waiting requests with its own consumer and priority.
     let calls = [
-        acquire(NO_ID),
-        acquire_waiting("d", 10),
-        urgent(acquire(NO_ID)),
-        from_other_consumer(acquire(NO_ID)),
+        acquire(None),
+        acquire_waiting(Some("d"), 10),
+        urgent(acquire(None)),
+        from_other_consumer(acquire(None)),
     ];
     assert_eq!(
         calls.map(|call| expect_denial(Some(&cluster.call_leader(call))).0.waiting_ahead),
@@ -47,14 +47,14 @@ fn the_queue_length_in_a_denial_excludes_requests_that_will_time_out_before_thei
             let mut cluster = Cluster::three_nodes(FIXED_SEED);
             let leader = create_resource_and_get_leader(&mut cluster, resource.clone());
             expect_grant(
-                &cluster.call_leader(modify_request(acquire(NO_ID), |acquire| acquire.cost = amount)),
+                &cluster.call_leader(modify_request(acquire(None), |acquire| acquire.cost = amount)),
             );
             for number in 0..9 {
-                cluster.send_call(leader, acquire_waiting(&format!("r{number}"), max_wait_ms));
+                cluster.send_call(leader, acquire_waiting(Some(&format!("r{number}")), max_wait_ms));
             }
-            cluster.send_call(leader, acquire_waiting("long-wait", 10 * MINUTE_MS));
+            cluster.send_call(leader, acquire_waiting(Some("long-wait"), 10 * MINUTE_MS));
             cluster.run_ms(100);
-            expect_denial(Some(&cluster.call_leader(acquire(NO_ID)))).0.waiting_ahead
+            expect_denial(Some(&cluster.call_leader(acquire(None)))).0.waiting_ahead
         });
         assert_eq!(counted, expected);
     }
@@ -69,7 +69,7 @@ fn a_wait_times_out_with_a_denial_that_names_the_limit() {
         let start_ms = cluster.now_ms;
 
         // The request may wait for 3 s, of which 1 s has already passed.
-        let call = cluster.send_call(leader, already_waited_ms(1_000, acquire_waiting("a", 3_000)));
+        let call = cluster.send_call(leader, already_waited_ms(1_000, acquire_waiting(Some("a"), 3_000)));
         cluster.wait_for_reply(call);
         let took_ms = cluster.now_ms - start_ms;
         assert!((2_000..=2_010).contains(&took_ms), "seed {seed}: {took_ms}");
@@ -88,7 +88,7 @@ fn the_error_for_a_full_queue_includes_the_queues_name_and_maximum_length() {
         create_resource_and_get_leader(&mut cluster, Resource { queueing, ..resource_with_slots(1) });
     cluster.acquire_permit();
     let from_consumer = |consumer: &str| {
-        modify_request(acquire_waiting(NO_ID, MINUTE_MS), |acquire| {
+        modify_request(acquire_waiting(None, MINUTE_MS), |acquire| {
             acquire.consumer = Label::new(consumer).unwrap()
         })
     };
@@ -119,8 +119,8 @@ fn usage_lists_waiting_requests_by_consumer_and_priority() {
             acquire.priority = priority;
         })
     };
-    expect_grant(&cluster.call_leader(from_consumer(acquire(NO_ID), "holds", Priority::Medium)));
-    let may_wait = || acquire_waiting(NO_ID, MINUTE_MS);
+    expect_grant(&cluster.call_leader(from_consumer(acquire(None), "holds", Priority::Medium)));
+    let may_wait = || acquire_waiting(None, MINUTE_MS);
     cluster.send_call(leader, from_consumer(may_wait(), "waits", Priority::High));
     cluster.run_ms(1_000);
     for (consumer, priority) in

@@ -45,13 +45,13 @@ fn overtaken_after_a_stall(seed: u64) -> usize {
     let bucket = LimitKind::LeakyBucket(LeakyBucket::new(100, Nanos::from_secs(1)));
     let leader = create_resource_and_get_leader(&mut cluster, resource_with_limit("paced", bucket));
     let others: Vec<_> =
-        (0..50).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+        (0..50).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
     cluster.run_ms(100);
     cluster.set_write_delay_ms(leader, 400);
     cluster.run_ms(100);
     let urgent = cluster.send_call(
         leader,
-        modify_request(acquire_waiting(NO_ID, MINUTE_MS), |acquire| acquire.priority = Priority::High),
+        modify_request(acquire_waiting(None, MINUTE_MS), |acquire| acquire.priority = Priority::High),
     );
     wait_for_grant_ms(&mut cluster, urgent);
     let permit = expect_grant(cluster.expect_reply(urgent)).permit;
@@ -73,7 +73,7 @@ fn granted_in_half_a_second(seed: u64, bucket: &LimitKind) -> usize {
         Resource { dispatch_tolerance, ..resource_with_limit("paced", bucket.clone()) },
     );
     let calls: Vec<_> =
-        (0..400).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+        (0..400).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
     cluster.run_ms(500);
     calls.iter().filter(|call| cluster.reply(**call).is_some()).count()
 }
@@ -98,7 +98,7 @@ fn slot_grants_in_half_a_second(seed: u64) -> usize {
     let mut cluster = Cluster::three_nodes(seed);
     let leader = create_resource_and_get_leader(&mut cluster, resource_with_slots(2));
     let mut pending: Vec<_> =
-        (0..400).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+        (0..400).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
     let total = pending.len();
     let end_ms = cluster.now_ms + 500;
     while cluster.now_ms < end_ms {
@@ -122,7 +122,7 @@ fn each_refilled_token_is_granted_to_a_waiter_on_time() {
             create_resource_and_get_leader(&mut cluster, token_bucket_resource(1, Nanos::from_millis(400)));
         let start_ms = cluster.now_ms;
         let calls: Vec<_> =
-            (0..6).map(|_| cluster.send_call(leader, acquire_waiting(NO_ID, MINUTE_MS))).collect();
+            (0..6).map(|_| cluster.send_call(leader, acquire_waiting(None, MINUTE_MS))).collect();
         for (number, call) in (0..).zip(calls) {
             wait_for_grant_ms(&mut cluster, call);
             let after_ms = cluster.now_ms - start_ms;
