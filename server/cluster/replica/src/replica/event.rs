@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use raft::eraftpb::Message;
 use tollgate_limiter::{
-    Acquire, CallOutcome, CircuitChange, Command, FailureCause, Nanos, PermitId, ResourceName,
+    Acquire, CallOutcome, CircuitChange, Command, FailureCause, Limiter, Nanos, PermitId, QueuedAhead,
+    ResourceName, Stamp, Work,
 };
 
-use super::EstimateJob;
 use crate::{
     call::{Call, CallNumber, OpenCall, ReplicaError, Reply},
     handle::PeerEvent,
@@ -96,6 +96,24 @@ pub enum Effect<C> {
     Members(Arc<Members>),
     /// The replica has ended, after [`Event::ShutDown`].
     Stopped,
+}
+
+/// The inputs of an estimate of how long some work will take. Its copy of the limiter is cheap, because it shares unchanged data
+/// with the original.
+#[derive(Debug)]
+pub struct EstimateJob {
+    pub(super) limiter: Limiter,
+    pub(super) stamp: Stamp,
+    pub(super) work: Work,
+    /// The requests that already wait, and would be served before the work.
+    pub(super) ahead: Vec<QueuedAhead>,
+}
+
+impl EstimateJob {
+    /// Computes how long the work would take under the limits. Takes up to some tens of milliseconds.
+    pub fn run(&self) -> Reply {
+        Reply::Estimate(Box::new(self.limiter.estimate(self.stamp, &self.work, &self.ahead)))
+    }
 }
 
 /// A call to a vendor that has ended.

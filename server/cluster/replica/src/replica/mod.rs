@@ -33,8 +33,7 @@ use tollgate_limiter::{LogVersion, Nanos, PermitId};
 use tollgate_runtime::clock::ClockReading;
 
 pub use self::{
-    event::{CallSubject, Effect, EndedVendorCall, Event},
-    leader::EstimateJob,
+    event::{CallSubject, Effect, EndedVendorCall, EstimateJob, Event},
     monitoring::{Applied, ApplyObserver, Figures},
 };
 use self::{leader::Leader, node::Node};

@@ -181,7 +181,7 @@ impl<C> Leader<C> {
     }
 
     /// Sends the limiter's result to the caller of a command. A denial also says how many requests wait ahead.
-    pub fn send_result(
+    pub(super) fn send_result(
         &mut self,
         node: &mut Node<C>,
         call: OpenCall<C>,

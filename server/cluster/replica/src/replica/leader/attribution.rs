@@ -32,7 +32,7 @@ pub struct Attribution {
 impl<C> Leader<C> {
     /// Remembers who made a call that is about to be executed, for the audit log. During an upgrade, a node may forward a call
     /// without naming its caller. The call's token is then recorded instead.
-    pub fn record_actor(
+    pub(super) fn record_actor(
         &mut self,
         node: &Node<C>,
         call: &Call,
@@ -66,7 +66,7 @@ impl<C> Leader<C> {
 
     /// Encodes the context of a Raft configuration change: the membership change, followed by its time and caller.
     /// `has_caller` is false for a change that the leader starts by itself, such as the promotion of a learner.
-    pub fn change_context(&self, node: &Node<C>, change: &Change, has_caller: bool) -> Vec<u8> {
+    pub(super) fn change_context(&self, node: &Node<C>, change: &Change, has_caller: bool) -> Vec<u8> {
         let mut context = encode(change);
         if node.machine.log_version() >= LogVersion::AUDIT {
             let Attribution { membership_actor, now, .. } = &self.attribution;

@@ -37,7 +37,6 @@ use tollgate_control::Controller;
 use tollgate_limiter::{Command, PermitId, Stamp, seeded_bug};
 use tollgate_runtime::clock::ClockReading;
 
-pub use self::planning::EstimateJob;
 use self::{
     attribution::Attribution,
     membership::{DiskLag, PendingChange, RequestedRemoval},

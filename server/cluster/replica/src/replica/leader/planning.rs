@@ -3,36 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use tollgate_limiter::{Limiter, Priority, QueuedAhead, Stamp, Work};
+use tollgate_limiter::{Priority, QueuedAhead, Work};
 use tollgate_queue::{ConsumerWaiting, QueueTime};
 
 use super::Leader;
-use crate::{
-    call::Reply,
-    replica::{Effect, node::Node},
-};
-
-/// The inputs of an estimate of how long some work will take. Its copy of the limiter is cheap, because it shares unchanged data
-/// with the original.
-#[derive(Debug)]
-pub struct EstimateJob {
-    limiter: Limiter,
-    stamp: Stamp,
-    work: Work,
-    /// The requests that already wait, and would be served before the work.
-    ahead: Vec<QueuedAhead>,
-}
-
-impl EstimateJob {
-    /// Computes how long the work would take under the limits. Takes up to some tens of milliseconds.
-    pub fn run(&self) -> Reply {
-        Reply::Estimate(Box::new(self.limiter.estimate(self.stamp, &self.work, &self.ahead)))
-    }
-}
+use crate::replica::{Effect, EstimateJob, node::Node};
 
 impl<C> Leader<C> {
     /// Asks the driver to estimate in the background how long `work` would take, on a copy of the current state.
-    pub fn plan(&mut self, node: &mut Node<C>, work: Work, queue_time: QueueTime, caller: C) {
+    pub(super) fn plan(&mut self, node: &mut Node<C>, work: Work, queue_time: QueueTime, caller: C) {
         let limiter = node.machine.limiter().clone();
         let ahead = self.waiting_ahead(&work, queue_time);
         let planning = Box::new(EstimateJob { limiter, stamp: queue_time.stamp, work, ahead });

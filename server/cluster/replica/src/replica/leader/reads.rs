@@ -105,7 +105,7 @@ impl<C> Leader<C> {
     }
 
     /// Asks a quorum to confirm that this node still leads, so that the queued reads can be answered.
-    pub fn begin_read_round(&mut self, node: &mut Node<C>) {
+    pub(super) fn begin_read_round(&mut self, node: &mut Node<C>) {
         if let Some(number) = self.reads.begin_round() {
             node.raw.read_index(number.to_be_bytes().to_vec());
         }

@@ -79,13 +79,13 @@ impl Snapshots {
 }
 
 impl<C> Node<C> {
-    pub fn record_snapshot_sent(&mut self, to: NodeId) {
+    pub(super) fn record_snapshot_sent(&mut self, to: NodeId) {
         self.snapshots.sending.insert(to, self.ticks);
     }
 
     /// Reports snapshot transfers that have timed out as failed. Raft sends a follower nothing else until it has the result of
     /// the transfer, so a lost report would block that follower forever.
-    pub fn time_out_snapshot_transfers(&mut self) {
+    pub(super) fn time_out_snapshot_transfers(&mut self) {
         self.snapshots.sending.retain(|to, began_at_tick| {
             let is_lost = self.ticks - *began_at_tick >= SENDING_TICKS_MAX;
             if is_lost {
@@ -134,7 +134,7 @@ impl<C> Node<C> {
 
     /// Checks the snapshot in a message before Raft accepts it. Moves the snapshot's data from the message into `self.snapshots`,
     /// so that Raft sees only the metadata.
-    pub fn validate_and_stage_snapshot(&mut self, message: &mut Message) -> Result<(), &'static str> {
+    pub(super) fn validate_and_stage_snapshot(&mut self, message: &mut Message) -> Result<(), &'static str> {
         let snapshot = message.mut_snapshot();
         let sealed = snapshot.take_data();
         let metadata = snapshot.get_metadata();
@@ -168,7 +168,7 @@ impl<C> Node<C> {
     }
 
     /// Drops the received snapshot if Raft did not need it after all.
-    pub fn forget_unused_snapshot(&mut self) {
+    pub(super) fn forget_unused_snapshot(&mut self) {
         if !self.has_raft_accepted_snapshot() {
             self.snapshots.incoming = None;
         }
@@ -176,7 +176,11 @@ impl<C> Node<C> {
 
     /// Replaces the state with the snapshot that Raft has accepted. Returns the log's new start and the snapshot's bytes, to be
     /// stored in the batch numbered `write`.
-    pub fn install_snapshot(&mut self, write: u64, now: ClockReading) -> Result<(LogStart, Bytes), Fatal> {
+    pub(super) fn install_snapshot(
+        &mut self,
+        write: u64,
+        now: ClockReading,
+    ) -> Result<(LogStart, Bytes), Fatal> {
         let Incoming { machine, sealed } =
             self.snapshots.incoming.take().expect("Raft accepts only a snapshot that was validated");
         let index = machine.index();

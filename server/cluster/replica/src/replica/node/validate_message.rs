@@ -13,7 +13,7 @@ type DropReason = &'static str;
 
 impl<C> Node<C> {
     /// Validates a message from the network. If it carries a snapshot, also takes the snapshot's data out of the message.
-    pub fn validate_message(&mut self, message: &mut Message) -> Result<(), DropReason> {
+    pub(super) fn validate_message(&mut self, message: &mut Message) -> Result<(), DropReason> {
         self.validate_header(message)?;
         if message.term < self.raw.raft.term {
             // The message is from an earlier term, so Raft will read nothing but its term. Discard any snapshot in it instead of
@@ -85,7 +85,7 @@ impl<C> Node<C> {
 
     /// Fails if a heartbeat's commit index is beyond this node's log. The leader never sends a commit index above what this node
     /// has acknowledged, so entries were lost. Call this only for a valid message.
-    pub fn check_nothing_was_lost(&self, message: &Message) -> Result<(), Fatal> {
+    pub(super) fn check_nothing_was_lost(&self, message: &Message) -> Result<(), Fatal> {
         let last = self.last_index();
         let is_current_heartbeat =
             message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.raw.raft.term;

@@ -59,7 +59,7 @@ impl<C> PendingChange<C> {
 }
 
 impl<C> Leader<C> {
-    pub fn add_member(&mut self, node: &mut Node<C>, member: Member, caller: C) {
+    pub(super) fn add_member(&mut self, node: &mut Node<C>, member: Member, caller: C) {
         let members = node.machine.members();
         let conflicts = |other: &&Member| {
             other.id == member.id
@@ -78,7 +78,7 @@ impl<C> Leader<C> {
     }
 
     /// Changes a member's addresses. This is proposed as a `Change::Add` of the existing member, which keeps its role.
-    pub fn move_member(&mut self, node: &mut Node<C>, to: Member, caller: C) {
+    pub(super) fn move_member(&mut self, node: &mut Node<C>, to: Member, caller: C) {
         let members = &node.machine.members().by_id;
         let conflicts = |other: &&Member| {
             other.id != to.id
@@ -97,7 +97,7 @@ impl<C> Leader<C> {
     }
 
     /// Records a member's incarnation, unless an incarnation is already recorded.
-    pub fn register_incarnation(
+    pub(super) fn register_incarnation(
         &mut self,
         node: &mut Node<C>,
         id: NodeId,
@@ -110,7 +110,6 @@ impl<C> Leader<C> {
             Some(member) if member.incarnation.is_some() => Err(MemberRefusal::WipedData(id)),
             Some(_) => {
                 // Nothing is recorded yet. The caller gets its reply when the log entry is applied.
-
                 self.registrations.push((Registration { id, incarnation, log_version: None }, caller));
                 return;
             }
@@ -121,7 +120,7 @@ impl<C> Leader<C> {
     }
 
     /// Whether this leader is established, and no membership change or leadership transfer is in progress.
-    pub fn can_change_members(&self, node: &Node<C>) -> bool {
+    pub(super) fn can_change_members(&self, node: &Node<C>) -> bool {
         self.is_established
             && self.change.is_none()
             && self.removal.is_none()
@@ -130,7 +129,7 @@ impl<C> Leader<C> {
             && !node.raw.raft.has_pending_conf()
     }
 
-    pub fn propose_change(&mut self, node: &mut Node<C>, change: Change, caller: Option<C>) {
+    fn propose_change(&mut self, node: &mut Node<C>, change: Change, caller: Option<C>) {
         if !self.can_change_members(node) {
             return refuse_as_busy(node, caller);
         }
@@ -150,7 +149,7 @@ impl<C> Leader<C> {
     /// A change is complete only when one more entry has been committed after it, because a quorum has then stored a commit index
     /// that covers the change. Without that, a restarted node could fall back to the old configuration, and count a removed
     /// member towards a quorum.
-    pub fn finish_change(&mut self, node: &mut Node<C>, index: u64) {
+    pub(super) fn finish_change(&mut self, node: &mut Node<C>, index: u64) {
         self.record_change_in_force(node, index);
         let Some(done) = self.change.take_if(|pending| pending.is_complete_at(index)) else { return };
         match done.change {
@@ -185,7 +184,7 @@ impl<C> Leader<C> {
     /// Proposes an empty log entry after a membership change has taken effect, unless another entry already follows. Writing that
     /// entry makes a quorum store on disk that the change is committed. Raft drops proposals during a leadership transfer, so
     /// this is tried again if the transfer fails.
-    pub fn propose_after_change(&mut self, node: &mut Node<C>) {
+    pub(super) fn propose_after_change(&mut self, node: &mut Node<C>) {
         let change = self.change.as_ref();
         let last = node.last_index();
         let needs_later_entry =
@@ -197,7 +196,7 @@ impl<C> Leader<C> {
 
     /// Rejects the membership change that was proposed at `index`, if any. Called when Raft has replaced the entry with an empty
     /// entry, which it does while another change is pending.
-    pub fn refuse_dropped_change(&mut self, node: &mut Node<C>, index: u64) {
+    pub(super) fn refuse_dropped_change(&mut self, node: &mut Node<C>, index: u64) {
         if let Some(dropped) = self.change.take_if(|pending| pending.index == index) {
             refuse_as_busy(node, dropped.caller);
         }

@@ -45,7 +45,7 @@ impl<C> Leader<C> {
     }
 
     /// A leader cannot complete its own removal: it hands over, and the call is repeated at the new leader.
-    pub fn transfer_before_own_removal(&mut self, node: &mut Node<C>, caller: C) {
+    pub(super) fn transfer_before_own_removal(&mut self, node: &mut Node<C>, caller: C) {
         match node.best_voter() {
             Some(id) => node.begin_transfer(TransferReason::Removal(caller), Some(id)),
             None => {

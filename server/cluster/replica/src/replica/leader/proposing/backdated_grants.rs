@@ -29,7 +29,7 @@ impl<C> Leader<C> {
     /// A small bucket can fill up between two commits, and further refill is then lost. Waiting requests would get only a
     /// fraction of the bucket's rate. So each such request gets its own log entry, backdated to when the capacity became
     /// available. To the rest of the system, this looks like an entry that took a little longer to commit.
-    pub fn propose_backdated_grants(
+    pub(super) fn propose_backdated_grants(
         &mut self,
         node: &mut Node<C>,
         queue_time: QueueTime,

@@ -76,7 +76,7 @@ impl<C> Leader<C> {
 
     /// Proposes `draft` as one log entry with the timestamp `queue_time`, adding any pending registrations of members' data
     /// directories. Does nothing if there is nothing to write.
-    pub fn propose_entry(
+    fn propose_entry(
         &mut self,
         node: &mut Node<C>,
         draft: DraftEntry<C>,
@@ -87,16 +87,14 @@ impl<C> Leader<C> {
         let log_version = node.common_log_version();
         let stamp = queue_time.stamp;
         entry.record_queue_lengths(self.queue_lengths_due(node, log_version, stamp.cluster));
-        let needs_founding = node.machine.members().founding.is_none();
-        let founding = if needs_founding { Some(new_cluster_identity(node, stamp)) } else { None };
         if calls.is_empty() && self.registrations.is_empty() && !self.needs_entry {
             return;
         }
         self.needs_entry = false;
         // Add the cluster's identity and the monitored proxies, unless the log version is too old to have such records.
         if log_version >= LogVersion::FOUNDING_AND_PROXIES_ARE_RECORDED {
-            if let Some(founding) = founding {
-                entry.record(Record::Founding(founding));
+            if node.machine.members().founding.is_none() {
+                entry.record(Record::Founding(new_cluster_identity(node, stamp)));
             }
             for record in self.proxies.take_records() {
                 entry.record(record);
@@ -203,7 +201,7 @@ impl<C> Leader<C> {
 
     /// Requests a log entry, even an empty one, when a lease is due to expire, because leases expire only when an entry is
     /// applied. An idle cluster without leases writes nothing.
-    pub fn request_entry_if_lease_is_due(&mut self, node: &Node<C>, now: ClockReading) {
+    pub(super) fn request_entry_if_lease_is_due(&mut self, node: &Node<C>, now: ClockReading) {
         if self.is_idle()
             && let Some(due) = node.machine.limiter().next_due()
             && due <= node.stamp(now).cluster

@@ -24,7 +24,7 @@ use crate::{
 
 impl<C> Leader<C> {
     /// Builds a log entry from the retries that are ready, the queued commands, and the waiting requests that can be granted now.
-    pub fn build_entry(&mut self, node: &mut Node<C>, queue_time: QueueTime) -> DraftEntry<C> {
+    pub(super) fn build_entry(&mut self, node: &mut Node<C>, queue_time: QueueTime) -> DraftEntry<C> {
         let queued = self.command_queue.len();
         let mut draft = DraftEntry::with_capacity(queued.min(COMMANDS_MAX as usize));
         self.decide_held_retries(node, queue_time, &mut draft);

@@ -22,7 +22,7 @@ impl<C> Leader<C> {
 
     /// Returns the lengths of the longest waiting queues, if it is time to record them for the history. Returns an empty list if
     /// it is not, or if a proposed log entry already records them.
-    pub fn queue_lengths_due(
+    pub(super) fn queue_lengths_due(
         &self,
         node: &Node<C>,
         log_version: LogVersion,

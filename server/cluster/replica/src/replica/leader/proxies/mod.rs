@@ -322,7 +322,7 @@ fn has_room(others: impl Iterator<Item = usize> + Clone, report: &ProxyReport) -
 
 impl<C> Leader<C> {
     /// Handles a proxy's report: stores it, and replies with any operator requests that are queued for that proxy.
-    pub fn receive_proxy_report(
+    pub(super) fn receive_proxy_report(
         &mut self,
         node: &mut Node<C>,
         mut report: ProxyReport,
@@ -342,7 +342,7 @@ impl<C> Leader<C> {
     }
 
     /// Periodically updates the records of silent proxies, and requests a log entry if any record has changed.
-    pub fn sweep_proxies(&mut self, node: &Node<C>, now: Nanos) {
+    pub(super) fn sweep_proxies(&mut self, node: &Node<C>, now: Nanos) {
         if !self.is_established {
             return;
         }

@@ -46,7 +46,7 @@ const STALL_THRESHOLD: Nanos = Nanos::from_secs(1);
 
 impl<C> Leader<C> {
     /// Records that a worker is alive and holds `permits`. Returns any requests that were parked to the waiting queue.
-    pub fn receive_heartbeat(
+    pub(super) fn receive_heartbeat(
         &mut self,
         node: &mut Node<C>,
         worker: &Worker,
@@ -73,7 +73,7 @@ impl<C> Leader<C> {
     }
 
     /// Records what a worker's command says about whether the worker is shutting down.
-    pub fn watch_for_shutdown(
+    pub(super) fn watch_for_shutdown(
         &mut self,
         node: &Node<C>,
         worker: &Worker,
@@ -100,7 +100,7 @@ impl<C> Leader<C> {
     /// Adds a granted permit to the worker's session, if the permit's slots depend on that worker's heartbeats. Also gives
     /// `grant` a deadline for sending the vendor call. Otherwise a frozen worker could wake up and send the call after its slot
     /// was given away.
-    pub fn bind_to_session(&mut self, node: &Node<C>, worker: &Worker, grant: &mut Grant, now: Nanos) {
+    pub(super) fn bind_to_session(&mut self, node: &Node<C>, worker: &Worker, grant: &mut Grant, now: Nanos) {
         let limiter = node.machine.limiter();
         if !limiter.follows_session(grant.permit, worker.team, &worker.session) {
             return;
@@ -116,7 +116,7 @@ impl<C> Leader<C> {
     }
 
     /// Pauses the sessions that have fallen silent, and frees their slots. Called on every tick.
-    pub fn check_session_timeouts(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub(super) fn check_session_timeouts(&mut self, node: &mut Node<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let now = now.monotonic;
         if now < self.sessions.checked_at + CHECK_INTERVAL {

@@ -75,7 +75,7 @@ impl<C> Leader<C> {
 
     /// Adds a request to the waiting queue, or rejects it if the queue is full. If the worker's heartbeats have stopped, the
     /// request is parked in the worker's session instead.
-    pub fn enter_waiting_queue(
+    pub(super) fn enter_waiting_queue(
         &mut self,
         node: &mut Node<C>,
         acquire: Arc<Acquire>,
@@ -158,7 +158,12 @@ impl<C> Leader<C> {
     }
 
     /// Adds the waiting requests that can be granted now to the log entry, and replies to the requests whose wait has ended.
-    pub fn serve_waiters(&mut self, node: &mut Node<C>, queue_time: QueueTime, draft: &mut DraftEntry<C>) {
+    pub(super) fn serve_waiters(
+        &mut self,
+        node: &mut Node<C>,
+        queue_time: QueueTime,
+        draft: &mut DraftEntry<C>,
+    ) {
         let max_grants = if draft.entry.is_full() || node.disk_is_low { 0 } else { GRANTS_PER_ENTRY_MAX };
         for turn in self.dequeue_ready(node, queue_time, max_grants, Some(draft)) {
             match turn {
@@ -174,7 +179,7 @@ impl<C> Leader<C> {
 
     /// Replies to the requests whose wait has timed out. Used while the leader cannot propose log entries, and so cannot grant
     /// any request.
-    pub fn time_out_waiters(&mut self, node: &mut Node<C>, now: ClockReading) {
+    pub(super) fn time_out_waiters(&mut self, node: &mut Node<C>, now: ClockReading) {
         let queue_time = node.queue_time(now);
         let max_grants = 0;
         for turn in self.dequeue_ready(node, queue_time, max_grants, None) {
@@ -204,7 +209,7 @@ impl<C> Leader<C> {
 
     /// Adds a request that the queue has chosen to the log entry, unless its access token was revoked or expired while it waited.
     /// `alternative` is the index of the chosen resource: 0 is the request's own, and 1 its first alternative.
-    pub fn propose_waiter(
+    pub(super) fn propose_waiter(
         &mut self,
         node: &mut Node<C>,
         waiter: Waiter<OpenCall<C>>,
@@ -239,7 +244,7 @@ impl<C> Leader<C> {
     }
 
     /// Replies to a request that has left the queue without being proposed, for example after a timeout.
-    pub fn end_wait(
+    pub(super) fn end_wait(
         &mut self,
         node: &mut Node<C>,
         waiter: Waiter<OpenCall<C>>,
@@ -265,7 +270,7 @@ impl<C> Leader<C> {
     }
 
     /// Returns a request to the waiting queue after a failed proposal or a paused session, unless its client has cancelled it.
-    pub fn requeue(
+    pub(super) fn requeue(
         &mut self,
         node: &mut Node<C>,
         acquire: Arc<Acquire>,
