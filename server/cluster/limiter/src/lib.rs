@@ -34,7 +34,7 @@
 //! * A request's *alternatives* are its fallback resources. They are numbered from 1, and 0 is its own resource.
 //! * *Parts* are the fixed-point unit in which counters calculate: tiny fractions of a token for a token
 //!   bucket, and whole units for all other limits.
-//! * A request that waits stands in the [`Line`] of the cause that blocks it.
+//! * A request that waits stands in the [`WaitLine`] of the cause that blocks it.
 //!
 //! ```
 //! use tollgate_limiter::*;
@@ -67,7 +67,7 @@ pub mod small_steps;
 pub mod state;
 
 pub use apply::{
-    BlockingKey, Freed, Grouping, Holder, Limiter, Line, Obstacle, Passage, ResourceFigures, ResourcesCopy,
-    Spelling, UncountedLimit,
+    BlockingKey, Freed, Grouping, Holder, Limiter, Obstacle, Passage, ResourceFigures, ResourcesCopy,
+    Spelling, UncountedLimit, WaitLine,
 };
 pub use tollgate_model::{self as model, *};

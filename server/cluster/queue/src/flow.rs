@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tollgate_limiter::{Acquire, BlockingKey, Label, Line, Nanos, Priority, ResourceName};
+use tollgate_limiter::{Acquire, BlockingKey, Label, Nanos, Priority, ResourceName, WaitLine};
 
 use super::arrival::Arrival;
 
@@ -30,7 +30,7 @@ pub(crate) struct Flow {
     pub members: BTreeSet<Arrival>,
     /// The line that holds the head, which names the limit or other obstacle that blocks it. `None` for a
     /// new flow that has not been checked against the limits yet.
-    pub line: Option<Line>,
+    pub line: Option<WaitLine>,
     /// When the head entered its current line, by the leader's clock.
     pub in_line_since: Nanos,
     /// Whether the head has already missed its turn once: it reached the front of one limit's line, but a

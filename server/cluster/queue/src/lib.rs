@@ -11,11 +11,11 @@
 //!
 //! **Lines.** A request that cannot be granted waits in the line of the obstacle that blocks it:
 //!
-//! * [`Line::Limit`]: the exhausted counter of a limit, or a budget's share of that counter.
-//! * [`Line::Gate`]: a pause, an inactive key, or a budget's opening hours.
-//! * [`Line::Throttled`]: throttling, while the vendor is unhealthy or refuses similar calls.
-//! * [`Line::Call`]: an identical call that another request is making, and whose result it will share (a coalesced call).
-//! * [`Line::Retry`]: an earlier attempt of the same call, which still holds a slot. A retry also waits here while its endpoint
+//! * [`WaitLine::Limit`]: the exhausted counter of a limit, or a budget's share of that counter.
+//! * [`WaitLine::Gate`]: a pause, an inactive key, or a budget's opening hours.
+//! * [`WaitLine::Throttled`]: throttling, while the vendor is unhealthy or refuses similar calls.
+//! * [`WaitLine::Call`]: an identical call that another request is making, and whose result it will share (a coalesced call).
+//! * [`WaitLine::Retry`]: an earlier attempt of the same call, which still holds a slot. A retry also waits here while its endpoint
 //!   is paused, so that it does not block the new calls that test whether the vendor is back.
 //! A request that names no key waits in the line for any key. The exception is a request that the vendor refuses on one of the
 //! keys: it waits with the refused calls, so that it does not block other requests from that key.
@@ -91,11 +91,11 @@
 //! propose), `resource_queue.rs` (the queue of one resource), `flow.rs`, `lines.rs` (which line is checked when), `line.rs`
 //! (which request is next in a line), `fair.rs`.
 //!
-//! [`Line::Limit`]: tollgate_limiter::Line::Limit
-//! [`Line::Gate`]: tollgate_limiter::Line::Gate
-//! [`Line::Throttled`]: tollgate_limiter::Line::Throttled
-//! [`Line::Call`]: tollgate_limiter::Line::Call
-//! [`Line::Retry`]: tollgate_limiter::Line::Retry
+//! [`WaitLine::Limit`]: tollgate_limiter::WaitLine::Limit
+//! [`WaitLine::Gate`]: tollgate_limiter::WaitLine::Gate
+//! [`WaitLine::Throttled`]: tollgate_limiter::WaitLine::Throttled
+//! [`WaitLine::Call`]: tollgate_limiter::WaitLine::Call
+//! [`WaitLine::Retry`]: tollgate_limiter::WaitLine::Retry
 
 #![deny(clippy::float_arithmetic)]
 

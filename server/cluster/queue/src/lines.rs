@@ -20,7 +20,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use tollgate_limiter::{ClusterTime, Line, Nanos, Priority};
+use tollgate_limiter::{ClusterTime, Nanos, Priority, WaitLine};
 
 use self::reservation::Reservation;
 use super::{
@@ -39,13 +39,13 @@ const EMPTY_LINES_MAX: usize = 256;
 /// The wait lines of one resource.
 #[derive(Debug)]
 pub(crate) struct Lines {
-    lines: BTreeMap<Line, LineState>,
+    lines: BTreeMap<WaitLine, LineState>,
     /// The pending checks, most urgent first.
     pending_checks: BTreeSet<(Urgency, PendingCheck)>,
     /// The timers of the lines, earliest first.
-    timers: BTreeSet<(ClusterTime, Line)>,
+    timers: BTreeSet<(ClusterTime, WaitLine)>,
     /// The empty lines, least recently used first. Their sequence numbers come from `times_emptied`.
-    empty_lines: BTreeSet<(u64, Line)>,
+    empty_lines: BTreeSet<(u64, WaitLine)>,
     times_emptied: u64,
     /// The one request, if any, that has places reserved in several lines.
     reservation: Option<Reservation>,
@@ -74,7 +74,7 @@ pub(crate) enum PendingCheck {
     /// Check whether the first request of a new flow can be granted. It is not in any wait line yet.
     NewFlow(FlowId),
     /// Check whether the next request of a wait line can be granted.
-    Line(Line),
+    WaitLine(WaitLine),
     /// Check whether the first request of a flow can be granted, even though other requests are ahead of it. This is scheduled
     /// when the call whose result it wants to share ends, and when it becomes the first of its flow.
     Recheck(FlowId),
@@ -144,7 +144,7 @@ impl Lines {
     /// Removes and returns the most urgent pending check of whether a waiting request can be granted.
     pub fn take_pending_check(&mut self) -> Option<PendingCheck> {
         while let Some((urgency, check)) = self.pending_checks.pop_first() {
-            let PendingCheck::Line(line) = &check else { return Some(check) };
+            let PendingCheck::WaitLine(line) = &check else { return Some(check) };
             if let Some(state) = self.lines.get_mut(line) {
                 state.next_check = NextCheck::Unscheduled;
                 state.known_blocked = None;
@@ -187,7 +187,7 @@ impl Lines {
     }
 
     /// The request that is served next among the requests that wait in `line`.
-    pub fn next(&self, line: &Line) -> Option<NextWaiter> {
+    pub fn next(&self, line: &WaitLine) -> Option<NextWaiter> {
         let queue = &self.lines.get(line)?.queue;
         // An aged request with reserved places goes before all other requests.
         if let Some(reservation) = &self.reservation
@@ -200,7 +200,7 @@ impl Lines {
     }
 
     /// Adds a request to a wait line. A `Contender` is a request with the details that decide its place among the line's requests.
-    pub fn insert(&mut self, line: &Line, contender: Contender) {
+    pub fn insert(&mut self, line: &WaitLine, contender: Contender) {
         let state = self.lines.entry(line.clone()).or_default();
         if let Some(sequence) = state.emptied_sequence.take() {
             self.empty_lines.remove(&(sequence, line.clone()));
@@ -211,14 +211,14 @@ impl Lines {
 
     /// Records the position that the consumer of `contender` would get if it joined the wait line `line` now. The request
     /// actually waits elsewhere, but starts from this position if it later moves to `line`.
-    pub fn remember_rank(&mut self, line: &Line, contender: Contender) {
+    pub fn remember_rank(&mut self, line: &WaitLine, contender: Contender) {
         if let Some(state) = self.lines.get_mut(line) {
             state.queue.remember_rank(contender);
         }
     }
 
     /// Removes a flow from a wait line. `head` is the flow's first request.
-    pub fn leave(&mut self, line: &Line, key: &FlowKey, head: Arrival) {
+    pub fn leave(&mut self, line: &WaitLine, key: &FlowKey, head: Arrival) {
         let Some(state) = self.lines.get_mut(line) else { return };
         state.queue.leave(key, head);
         if state.queue.is_empty() {
@@ -228,7 +228,7 @@ impl Lines {
     }
 
     /// Updates the position of a flow in the wait line after its first request has changed from `old` to `new`.
-    pub fn replace_head(&mut self, line: &Line, key: &FlowKey, old: Arrival, new: Arrival) {
+    pub fn replace_head(&mut self, line: &WaitLine, key: &FlowKey, old: Arrival, new: Arrival) {
         let Some(state) = self.lines.get_mut(line) else { return };
         state.queue.replace_head(key, old, new);
         self.schedule_checks_after_change(line);
@@ -238,7 +238,12 @@ impl Lines {
     ///
     /// `is_contender_aged` is set if the contender was chosen for having waited for the `ageing` time. It then yields only to the
     /// reserved place of another request that has also waited that long.
-    pub fn has_request_ahead_of(&self, line: &Line, contender: Contender, is_contender_aged: bool) -> bool {
+    pub fn has_request_ahead_of(
+        &self,
+        line: &WaitLine,
+        contender: Contender,
+        is_contender_aged: bool,
+    ) -> bool {
         if let Some(reservation) = &self.reservation
             && reservation.lines.contains(line)
             && reservation.outranks(contender.key.priority, is_contender_aged)
@@ -256,7 +261,7 @@ impl Lines {
 
     /// Records that the `contender` request got a permit from the limit of this wait line, which counts against its consumer's
     /// fair share. Empty lines record it too, because requests may wait there later.
-    pub fn charge_grant(&mut self, line: &Line, contender: Contender, amount: u64, weight: u32) {
+    pub fn charge_grant(&mut self, line: &WaitLine, contender: Contender, amount: u64, weight: u32) {
         let aged_cutoff = self.aged_cutoff;
         let state = self.lines.entry(line.clone()).or_default();
         state.queue.charge_grant(contender, amount, weight, aged_cutoff);
@@ -267,13 +272,13 @@ impl Lines {
     }
 
     /// A change in the order of `line` may unblock its new next request, and the requests of other lines that have yielded to it.
-    fn schedule_checks_after_change(&mut self, line: &Line) {
+    fn schedule_checks_after_change(&mut self, line: &WaitLine) {
         self.schedule_check_unless_blocked(line);
         self.schedule_related(line);
     }
 
     /// Marks the wait line as the most recently used empty line, and drops the least recently used one if there are too many.
-    fn mark_empty(&mut self, line: &Line) {
+    fn mark_empty(&mut self, line: &WaitLine) {
         let Some(state) = self.lines.get_mut(line) else { return };
         self.times_emptied += 1;
         if let Some(old_sequence) = state.emptied_sequence.replace(self.times_emptied) {

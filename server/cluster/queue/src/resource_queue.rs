@@ -19,7 +19,7 @@ use std::{
     sync::Arc,
 };
 
-use tollgate_limiter::{Acquire, ClusterTime, CoalesceKey, Freed, Grouping, Label, Line, Nanos, Passage};
+use tollgate_limiter::{Acquire, ClusterTime, CoalesceKey, Freed, Grouping, Label, Nanos, Passage, WaitLine};
 
 pub(crate) use self::candidate::Candidate;
 use self::coalesce_index::FlowsByCoalesceKey;
@@ -119,7 +119,7 @@ impl ResourceQueue {
     }
 
     /// The consumer, the line and the number of requests of each flow that stands in a line.
-    pub fn blocked(&self) -> impl Iterator<Item = (&Label, &Line, u64)> {
+    pub fn blocked(&self) -> impl Iterator<Item = (&Label, &WaitLine, u64)> {
         self.flows
             .values()
             .filter_map(|flow| Some((&flow.key.consumer, flow.line.as_ref()?, flow.members.len() as u64)))
@@ -186,7 +186,7 @@ impl ResourceQueue {
                     let Some(Flow { line: Some(line), .. }) = self.flows.get(&flow) else { continue };
                     (flow, Some(line.clone()), false)
                 }
-                PendingCheck::Line(line) => {
+                PendingCheck::WaitLine(line) => {
                     let Some(next) = self.lines.next(&line) else { continue };
                     (next.flow, Some(line), next.is_aged)
                 }
@@ -213,24 +213,27 @@ impl ResourceQueue {
         }
 
         // The line in which the request has waited must also be charged, exactly once, so that its consumers take turns.
-        let is_charged = |line: &Line| passages.iter().any(|passage| passage.line == *line);
+        let is_charged = |line: &WaitLine| passages.iter().any(|passage| passage.line == *line);
         match &candidate.current_line {
             // While the vendor throttles these calls, their line is among the passages, so the loop above has charged it.
-            Some(line @ Line::Throttled { .. }) if is_charged(line) => {}
+            Some(line @ WaitLine::Throttled { .. }) if is_charged(line) => {}
             Some(
-                line @ (Line::Gate { .. } | Line::Call { .. } | Line::Retry { .. } | Line::Throttled { .. }),
+                line @ (WaitLine::Gate { .. }
+                | WaitLine::Call { .. }
+                | WaitLine::Retry { .. }
+                | WaitLine::Throttled { .. }),
             ) => {
                 // These lines have no capacity to debit, so every grant counts the same.
                 let amount = 1;
                 self.lines.charge_grant(line, candidate.as_contender(), amount, weight);
             }
             // The lines of limits are charged only through the passages, and a new flow has not waited in any line.
-            Some(Line::Limit { .. }) | None => {}
+            Some(WaitLine::Limit { .. }) | None => {}
         }
     }
 
     /// The wait line that holds a flow. `None` before the flow's first check.
-    pub fn line_of(&self, id: FlowId) -> Option<&Line> {
+    pub fn line_of(&self, id: FlowId) -> Option<&WaitLine> {
         self.flows.get(&id)?.line.as_ref()
     }
 
@@ -244,7 +247,7 @@ impl ResourceQueue {
     pub fn wake(&mut self, freed: &Freed) {
         for line in &freed.lines {
             self.lines.schedule_with_budget_lines(line);
-            if let Line::Call { key } = line {
+            if let WaitLine::Call { key } = line {
                 self.recheck_coalesced_flows(key, line);
             }
         }
@@ -253,7 +256,7 @@ impl ResourceQueue {
     /// Schedules another check of the requests that could share the result of the call with this `coalesce_key`, but are not
     /// in that call's wait line, `call_line`. They wait elsewhere because a limit blocked them before the call began. New
     /// requests are skipped, because they are checked anyway.
-    fn recheck_coalesced_flows(&mut self, coalesce_key: &CoalesceKey, call_line: &Line) {
+    fn recheck_coalesced_flows(&mut self, coalesce_key: &CoalesceKey, call_line: &WaitLine) {
         for id in self.by_coalesce_key.of(coalesce_key) {
             let Some(flow) = self.flows.get(&id) else { continue };
             if let Some(own_line) = &flow.line

@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use tollgate_limiter::{Label, Line, Nanos, Priority, ResourceName};
+use tollgate_limiter::{Label, Nanos, Priority, ResourceName, WaitLine};
 
 use super::{ConsumerWaiting, QueueTime, Waiting, WaitingByPriority, WaitingQueue};
 
@@ -30,8 +30,8 @@ impl<C> WaitingQueue<C> {
     }
 
     /// Lists the groups of requests that wait for a resource. Each item has the group's consumer, the obstacle that blocks the
-    /// group (a `Line`, such as an exhausted limit or a pause), and the number of requests.
-    pub fn blocked(&self, resource: &ResourceName) -> impl Iterator<Item = (&Label, &Line, u64)> {
+    /// group (a `WaitLine`, such as an exhausted limit or a pause), and the number of requests.
+    pub fn blocked(&self, resource: &ResourceName) -> impl Iterator<Item = (&Label, &WaitLine, u64)> {
         self.resource_queues.get(resource).into_iter().flat_map(|resource_queue| resource_queue.blocked())
     }
 

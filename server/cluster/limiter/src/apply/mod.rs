@@ -46,7 +46,7 @@ pub use self::{
     operations::spelling::Spelling,
     waiting::{
         freed::Freed,
-        line::Line,
+        line::WaitLine,
         obstacle::Obstacle,
         preview::Passage,
         queue_view::{BlockingKey, Grouping},

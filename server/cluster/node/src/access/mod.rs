@@ -2,7 +2,7 @@
 //!
 //! Authentication happens in one place, before the request body is read ([`Access::identify`]). Every call that the node makes for
 //! the request then carries the token automatically ([`crate::bearer`]). The leader does the authorization
-//! (`server/cluster/replica/src/replica/access.rs`), because it knows every acknowledged revocation and the owner of each permit.
+//! (`server/cluster/replica/src/replica/access/mod.rs`), because it knows every acknowledged revocation and the owner of each permit.
 //!
 //! Tokens are replicated to every node, but a new token may not have arrived yet. So the node catches up with the leader and looks
 //! an unknown token up again ([`catch_up`]). Concurrent requests with unknown tokens share one query to the leader.

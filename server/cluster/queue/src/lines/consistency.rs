@@ -16,7 +16,7 @@ impl Lines {
                 "{line:?} has a stale `emptied_sequence` mark"
             );
             if let NextCheck::Pending(urgency) = state.next_check {
-                pending_checks.insert((urgency, PendingCheck::Line(line.clone())));
+                pending_checks.insert((urgency, PendingCheck::WaitLine(line.clone())));
             }
             timers.extend(state.next_check.timer().map(|due| (due, line.clone())));
             empty_lines.extend(state.emptied_sequence.map(|sequence| (sequence, line.clone())));
@@ -29,13 +29,13 @@ impl Lines {
             );
         }
         let line_checks =
-            self.pending_checks.iter().filter(|(_, check)| matches!(check, PendingCheck::Line(_)));
+            self.pending_checks.iter().filter(|(_, check)| matches!(check, PendingCheck::WaitLine(_)));
         assert_eq!(line_checks.cloned().collect::<BTreeSet<_>>(), pending_checks);
         assert_eq!(self.timers, timers);
         assert_eq!(self.empty_lines, empty_lines);
     }
 
-    pub fn flows(&self) -> BTreeMap<FlowId, (Line, Arrival)> {
+    pub fn flows(&self) -> BTreeMap<FlowId, (WaitLine, Arrival)> {
         let mut flows = BTreeMap::new();
         for (line, state) in &self.lines {
             for (arrival, flow) in state.queue.flows() {
@@ -60,7 +60,7 @@ impl Lines {
     pub fn rechecks(&self) -> impl Iterator<Item = (FlowId, Arrival)> {
         self.pending_checks.iter().filter_map(|(Urgency { arrival, .. }, check)| match check {
             PendingCheck::Recheck(flow) => Some((*flow, *arrival)),
-            PendingCheck::NewFlow(_) | PendingCheck::Line(_) => None,
+            PendingCheck::NewFlow(_) | PendingCheck::WaitLine(_) => None,
         })
     }
 }

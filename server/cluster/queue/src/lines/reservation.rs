@@ -7,7 +7,7 @@
 //! Only a flow's first request waits in a line, so both the flow and the `Arrival`
 //! identify the holder.
 
-use tollgate_limiter::{Line, Priority};
+use tollgate_limiter::{Priority, WaitLine};
 
 use super::Lines;
 use crate::{arrival::Arrival, flow::FlowId, line::NextWaiter};
@@ -16,7 +16,7 @@ use crate::{arrival::Arrival, flow::FlowId, line::NextWaiter};
 #[derive(Debug)]
 pub(super) struct Reservation {
     pub request: NextWaiter,
-    pub lines: Vec<Line>,
+    pub lines: Vec<WaitLine>,
     /// Normally the request's reserved places block only requests of lower priority. If this is set, they also block requests of
     /// equal priority.
     ///
@@ -48,7 +48,7 @@ impl Lines {
     ///
     /// Only one request per resource can have such places. A request that has waited for the `ageing` time has precedence.
     /// Otherwise the higher priority wins.
-    pub fn reserve_places(&mut self, request: NextWaiter, from: &Line, to: &Line) {
+    pub fn reserve_places(&mut self, request: NextWaiter, from: &WaitLine, to: &WaitLine) {
         self.end_reservation_if(|reservation| {
             reservation.request.flow != request.flow && request.displaces(&reservation.request)
         });
@@ -71,7 +71,7 @@ impl Lines {
     }
 
     /// Makes the reservation of `flow` block equal priorities too, provided that the flow is at the front of `line`.
-    pub fn strengthen_reservation(&mut self, flow: FlowId, line: &Line) {
+    pub fn strengthen_reservation(&mut self, flow: FlowId, line: &WaitLine) {
         let is_next = self.next(line).is_some_and(|next| next.flow == flow);
         if let Some(reservation) = &mut self.reservation
             && reservation.request.flow == flow
@@ -86,7 +86,7 @@ impl Lines {
     }
 
     /// If the reservation's holder has been overtaken in `line`, makes the reservation block only lower priorities again.
-    pub(super) fn weaken_reservation_if_overtaken(&mut self, line: &Line) {
+    pub(super) fn weaken_reservation_if_overtaken(&mut self, line: &WaitLine) {
         if self.reservation_blocks_equal_priority()
             && self.is_holder_overtaken_in(line)
             && let Some(reservation) = &mut self.reservation
@@ -99,7 +99,7 @@ impl Lines {
     }
 
     /// Whether the reservation's holder waits in `line`, but another request is next there.
-    fn is_holder_overtaken_in(&self, line: &Line) -> bool {
+    fn is_holder_overtaken_in(&self, line: &WaitLine) -> bool {
         let Some(Reservation { request: holder, .. }) = &self.reservation else { return false };
         let waits_here = self.lines.get(line).is_some_and(|state| state.queue.contains(holder.arrival));
         waits_here && self.next(line).is_some_and(|next| next.flow != holder.flow)

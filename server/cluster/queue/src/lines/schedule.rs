@@ -8,7 +8,7 @@
 
 use std::ops::Bound::{Excluded, Unbounded};
 
-use tollgate_limiter::{CallScope, ClusterTime, Label, Line, Nanos};
+use tollgate_limiter::{CallScope, ClusterTime, Label, Nanos, WaitLine};
 
 use super::{Lines, NextCheck, PendingCheck};
 use crate::QueueTime;
@@ -16,7 +16,7 @@ use crate::QueueTime;
 impl Lines {
     /// Records that the next request of a wait line cannot be granted yet. It is checked again after the duration `frees_in`,
     /// when its limit or other obstacle clears, or earlier if something changes. `None` means that this time is unknown.
-    pub fn mark_blocked(&mut self, line: &Line, frees_in: Option<Nanos>) {
+    pub fn mark_blocked(&mut self, line: &WaitLine, frees_in: Option<Nanos>) {
         let next = self.next(line);
         let Some(state) = self.lines.get_mut(line) else { return };
         state.known_blocked = next;
@@ -30,7 +30,7 @@ impl Lines {
     }
 
     /// The time until the next request of this wait line is due to be checked against the limits again.
-    pub fn due_in(&self, line: &Line) -> Option<Nanos> {
+    pub fn due_in(&self, line: &WaitLine) -> Option<Nanos> {
         let due = self.lines.get(line)?.next_check.timer()?;
         Some(due.since(self.now.stamp.cluster))
     }
@@ -54,7 +54,7 @@ impl Lines {
 
     /// Schedules a check of whether the next request in the wait line `line` can be granted. Also schedules the lines in which
     /// individual budgets wait for the same limit or pause. The `budget` field of `line` must be `None`.
-    pub fn schedule_with_budget_lines(&mut self, line: &Line) {
+    pub fn schedule_with_budget_lines(&mut self, line: &WaitLine) {
         self.schedule_check(line);
         self.schedule_budget_lines(line);
     }
@@ -69,7 +69,7 @@ impl Lines {
 
     /// Schedules a check of whether the wait line's next request can be granted, unless that request was already found to be
     /// blocked.
-    pub fn schedule_check_unless_blocked(&mut self, line: &Line) {
+    pub fn schedule_check_unless_blocked(&mut self, line: &WaitLine) {
         self.weaken_reservation_if_overtaken(line);
         let next = self.next(line);
         let Some(state) = self.lines.get(line) else { return };
@@ -84,7 +84,7 @@ impl Lines {
 
     /// Sets the wait line's timer to the moment when its oldest request will have waited for the `ageing` time, if that request
     /// then moves to the front. The line must have no pending check.
-    fn set_ageing_timer(&mut self, line: &Line) {
+    fn set_ageing_timer(&mut self, line: &WaitLine) {
         let Some(state) = self.lines.get(line) else { return };
         let Some(oldest_arrived_at) = state.queue.next_arrival_to_age(self.aged_cutoff) else { return };
         // Requests that arrived by `aged_cutoff` have waited for the `ageing` time. The cutoff moves with the clock.
@@ -97,7 +97,7 @@ impl Lines {
     }
 
     /// Replaces the wait line's next check, and updates the indexes `pending_checks` and `timers`.
-    fn set_next_check(&mut self, line: &Line, next_check: NextCheck) {
+    fn set_next_check(&mut self, line: &WaitLine, next_check: NextCheck) {
         let Some(state) = self.lines.get_mut(line) else { return };
         if state.next_check == next_check {
             return;
@@ -105,7 +105,7 @@ impl Lines {
         match state.next_check {
             NextCheck::Unscheduled => {}
             NextCheck::Pending(urgency) => {
-                self.pending_checks.remove(&(urgency, PendingCheck::Line(line.clone())));
+                self.pending_checks.remove(&(urgency, PendingCheck::WaitLine(line.clone())));
             }
             NextCheck::At(due) => {
                 self.timers.remove(&(due, line.clone()));
@@ -114,7 +114,7 @@ impl Lines {
         match next_check {
             NextCheck::Unscheduled => {}
             NextCheck::Pending(urgency) => {
-                self.pending_checks.insert((urgency, PendingCheck::Line(line.clone())));
+                self.pending_checks.insert((urgency, PendingCheck::WaitLine(line.clone())));
             }
             NextCheck::At(due) => {
                 self.timers.insert((due, line.clone()));
@@ -127,8 +127,8 @@ impl Lines {
     ///
     /// * If `line` belongs to one key: the line of the requests that accept any key, because they could use that key.
     /// * The lines in which individual budgets wait for the same limit, because their requests may have let `line` go first.
-    pub(super) fn schedule_related(&mut self, line: &Line) {
-        if matches!(line, Line::Limit { budget: None, .. }) {
+    pub(super) fn schedule_related(&mut self, line: &WaitLine) {
+        if matches!(line, WaitLine::Limit { budget: None, .. }) {
             self.schedule_budget_lines(line);
         }
         if let Some(any_key_line) = any_key_line_of(line) {
@@ -137,7 +137,7 @@ impl Lines {
     }
 
     /// Schedules checks of the lines in which individual budgets wait for the obstacle of `line`. They sort directly after `line`.
-    fn schedule_budget_lines(&mut self, line: &Line) {
+    fn schedule_budget_lines(&mut self, line: &WaitLine) {
         let following = self.lines.range((Excluded(line), Unbounded)).map(|(other, _)| other);
         let budget_lines: Vec<_> =
             following.take_while(|other| have_same_obstacle(line, other)).cloned().collect();
@@ -148,7 +148,7 @@ impl Lines {
 
     /// Schedules a check of whether the wait line's next request can be granted, ordered by that request's priority and arrival.
     /// Cancels the check if the line is empty.
-    pub fn schedule_check(&mut self, line: &Line) {
+    pub fn schedule_check(&mut self, line: &WaitLine) {
         let next_check = match self.next(line) {
             Some(next) => NextCheck::Pending(next.urgency()),
             None => NextCheck::Unscheduled,
@@ -158,26 +158,26 @@ impl Lines {
 }
 
 /// If `line` belongs to one key, returns the corresponding line for any key, without a budget.
-fn any_key_line_of(line: &Line) -> Option<Line> {
+fn any_key_line_of(line: &WaitLine) -> Option<WaitLine> {
     match line {
-        Line::Throttled { calls } if !calls.key.is_empty() => {
-            Some(Line::Throttled { calls: CallScope { key: Label::default(), ..calls.clone() } })
+        WaitLine::Throttled { calls } if !calls.key.is_empty() => {
+            Some(WaitLine::Throttled { calls: CallScope { key: Label::default(), ..calls.clone() } })
         }
         // For a limit per key, `scope_value` is the key.
-        Line::Limit { limit, scope_value, .. } if !scope_value.is_empty() => {
-            Some(Line::Limit { limit: limit.clone(), scope_value: Label::default(), budget: None })
+        WaitLine::Limit { limit, scope_value, .. } if !scope_value.is_empty() => {
+            Some(WaitLine::Limit { limit: limit.clone(), scope_value: Label::default(), budget: None })
         }
         _ => None,
     }
 }
 
 /// Whether two lines are equal apart from their budgets.
-fn have_same_obstacle(line: &Line, other: &Line) -> bool {
+fn have_same_obstacle(line: &WaitLine, other: &WaitLine) -> bool {
     match (line, other) {
-        (Line::Gate { key, .. }, Line::Gate { key: other_key, .. }) => key == other_key,
+        (WaitLine::Gate { key, .. }, WaitLine::Gate { key: other_key, .. }) => key == other_key,
         (
-            Line::Limit { limit, scope_value, .. },
-            Line::Limit { limit: other_limit, scope_value: other_value, .. },
+            WaitLine::Limit { limit, scope_value, .. },
+            WaitLine::Limit { limit: other_limit, scope_value: other_value, .. },
         ) => limit == other_limit && scope_value == other_value,
         _ => line == other,
     }

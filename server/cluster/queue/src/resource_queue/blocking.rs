@@ -7,7 +7,7 @@
 //! A request that needs two limits may *reserve places* in both lines, which normally hold back only lower priorities. Only one
 //! request of a resource has such a *reservation*. It is unrelated to a budget's reserve.
 
-use tollgate_limiter::{Line, Nanos, Obstacle, Passage, Priority};
+use tollgate_limiter::{Nanos, Obstacle, Passage, Priority, WaitLine};
 
 use super::{Candidate, ResourceQueue};
 use crate::{flow::FlowId, line::NextWaiter};
@@ -40,7 +40,7 @@ impl ResourceQueue {
         }
 
         // A request that moves out of a limit's line has missed its turn at that limit.
-        if let Some(current_line @ Line::Limit { .. }) = &candidate.current_line
+        if let Some(current_line @ WaitLine::Limit { .. }) = &candidate.current_line
             && *current_line != line
             && let Some(flow) = self.flows.get_mut(&candidate.flow)
         {
@@ -52,7 +52,7 @@ impl ResourceQueue {
     fn update_reservation(&mut self, candidate: &Candidate, obstacle: &Obstacle, lost_turn: bool) {
         let clears_soon = obstacle.frees_in.is_some_and(|span| span <= self.idle_time_max(candidate.flow));
         // A request that waits for another call may share its result, and then needs no capacity at all.
-        let waits_for_other_call = matches!(obstacle.line, Line::Call { .. } | Line::Retry { .. });
+        let waits_for_other_call = matches!(obstacle.line, WaitLine::Call { .. } | WaitLine::Retry { .. });
         let keeps_place = clears_soon && candidate.may_reserve_places(lost_turn) && !waits_for_other_call;
         if keeps_place && let Some(current_line) = &candidate.current_line {
             let changes_line = *current_line != obstacle.line;
@@ -77,7 +77,7 @@ impl ResourceQueue {
         &self,
         candidate: &Candidate,
         passages: &'a [Passage],
-    ) -> Option<&'a Line> {
+    ) -> Option<&'a WaitLine> {
         for Passage { line, .. } in passages {
             // `contender` ranks the request in this line. An aged request has waited long enough to overtake higher priorities.
             let contender = candidate.as_contender_in(line, passages);
@@ -95,7 +95,7 @@ impl ResourceQueue {
     pub fn wait_behind(
         &mut self,
         candidate: &Candidate,
-        line: &Line,
+        line: &WaitLine,
         passages: &[Passage],
         backdated_by: Nanos,
     ) {
@@ -129,14 +129,14 @@ impl ResourceQueue {
     fn wait_despite_room(
         &mut self,
         candidate: &Candidate,
-        line: &Line,
+        line: &WaitLine,
         mut check_in: Option<Nanos>,
         passages: &[Passage],
         backdated_by: Nanos,
     ) {
         // A request that accepts any API key waits in the line for any key, because its best key can change.
         let any_key_line = candidate.any_key_line_for(line, passages);
-        if any_key_line.is_some() || matches!(line, Line::Throttled { .. }) {
+        if any_key_line.is_some() || matches!(line, WaitLine::Throttled { .. }) {
             // Time alone can unblock the request, so poll it.
             check_in = Some(sooner_of(check_in, RECHECK_AFTER));
         }
@@ -154,7 +154,7 @@ impl ResourceQueue {
 
     /// Puts the request's flow into `line`, and schedules the line's next check. `frees_in` is the time until the request should
     /// be checked again, if that is known.
-    fn move_to_line(&mut self, candidate: &Candidate, line: &Line, frees_in: Option<Nanos>) {
+    fn move_to_line(&mut self, candidate: &Candidate, line: &WaitLine, frees_in: Option<Nanos>) {
         let Some(flow) = self.flows.get_mut(&candidate.flow) else { return };
         let were_equals_blocked = self.lines.reservation_blocks_equal_priority();
         if candidate.current_line.as_ref() != Some(line) {
@@ -192,12 +192,13 @@ fn sooner_of(optional: Option<Nanos>, other: Nanos) -> Nanos {
 ///
 /// In the line for all consumers, the request would miss the capacity that is reserved for it. It loses nothing by moving: for
 /// the unreserved capacity, it keeps the position that it would have had in that line.
-fn budget_line_for<'a>(line: &Line, passages: &'a [Passage]) -> Option<(&'a Line, Nanos)> {
+fn budget_line_for<'a>(line: &WaitLine, passages: &'a [Passage]) -> Option<(&'a WaitLine, Nanos)> {
     let blocked = passages.iter().find(|passage| passage.line == *line)?;
-    let Line::Limit { limit, scope_value, budget: None } = line else { return None };
+    let WaitLine::Limit { limit, scope_value, budget: None } = line else { return None };
     let reserve_has_room_in = blocked.covered_in?;
     for passage in passages {
-        if let Line::Limit { limit: other_limit, scope_value: other_value, budget: Some(_) } = &passage.line
+        if let WaitLine::Limit { limit: other_limit, scope_value: other_value, budget: Some(_) } =
+            &passage.line
             && other_limit == limit
             && other_value == scope_value
         {

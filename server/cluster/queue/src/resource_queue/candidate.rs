@@ -6,7 +6,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use tollgate_limiter::{CallScope, Label, Line, Passage, Priority, seeded_bug};
+use tollgate_limiter::{CallScope, Label, Passage, Priority, WaitLine, seeded_bug};
 
 use crate::{
     arrival::Arrival,
@@ -24,7 +24,7 @@ pub(crate) struct Candidate {
     pub key: Arc<FlowKey>,
     /// The wait line that holds the request, which names the limit or other obstacle that blocks it. `None` if it is not in any
     /// line yet.
-    pub(super) current_line: Option<Line>,
+    pub(super) current_line: Option<WaitLine>,
     /// Whether the request was chosen because it has waited for the resource's `ageing` time, which lets it go ahead of higher
     /// priorities.
     pub(super) is_aged: bool,
@@ -44,7 +44,7 @@ impl Candidate {
 
     /// Returns the data needed to rank this request against the requests that wait in `line`. If `line` belongs to one key but
     /// the request accepts any key, the request has never waited there, so it is ranked as a new arrival.
-    pub(super) fn as_contender_in(&self, line: &Line, passages: &[Passage]) -> Contender<'_> {
+    pub(super) fn as_contender_in(&self, line: &WaitLine, passages: &[Passage]) -> Contender<'_> {
         let mut contender = self.as_contender();
         if self.current_line.is_some() && self.any_key_line_for(line, passages).is_some() {
             contender.seniority = Seniority::Newcomer;
@@ -54,16 +54,22 @@ impl Candidate {
 
     /// If `line` is the wait line of a specific key but the request accepts any key, returns the corresponding line for any key.
     /// The request waits there instead, because the key that it would get can change with time.
-    pub(super) fn any_key_line_for<'a>(&self, line: &Line, passages: &'a [Passage]) -> Option<&'a Line> {
+    pub(super) fn any_key_line_for<'a>(
+        &self,
+        line: &WaitLine,
+        passages: &'a [Passage],
+    ) -> Option<&'a WaitLine> {
         if self.key.blocking_key.pins_key() {
             return None;
         }
         let any_key = match line {
-            Line::Limit { limit, scope_value, budget } if !scope_value.is_empty() => {
-                Line::Limit { limit: limit.clone(), scope_value: Label::default(), budget: budget.clone() }
-            }
-            Line::Throttled { calls } if !calls.key.is_empty() => {
-                Line::Throttled { calls: CallScope { key: Label::default(), ..calls.clone() } }
+            WaitLine::Limit { limit, scope_value, budget } if !scope_value.is_empty() => WaitLine::Limit {
+                limit: limit.clone(),
+                scope_value: Label::default(),
+                budget: budget.clone(),
+            },
+            WaitLine::Throttled { calls } if !calls.key.is_empty() => {
+                WaitLine::Throttled { calls: CallScope { key: Label::default(), ..calls.clone() } }
             }
             _ => return None,
         };
@@ -86,7 +92,7 @@ impl Candidate {
             return None;
         }
         let at_limits =
-            passages.iter().filter(|passage| matches!(passage.line, Line::Limit { budget: None, .. }));
+            passages.iter().filter(|passage| matches!(passage.line, WaitLine::Limit { budget: None, .. }));
         at_limits.filter(|passage| !passage.turn_in.is_zero()).min_by_key(|passage| Reverse(passage.turn_in))
     }
 

@@ -33,7 +33,7 @@ impl ResourceQueue {
 
     /// The first request of every flow that is in a wait line, with that line and whether the request
     /// is next in it.
-    pub fn heads_in_lines(&self) -> impl Iterator<Item = (&Line, Candidate, bool)> {
+    pub fn heads_in_lines(&self) -> impl Iterator<Item = (&WaitLine, Candidate, bool)> {
         self.flows.iter().filter_map(|(id, flow)| {
             let line = flow.line.as_ref()?;
             let arrival = flow.head()?;
@@ -52,7 +52,7 @@ impl ResourceQueue {
         let line = self.line_of(candidate.flow);
         let due = self.next_check_in(candidate.flow);
         let accepts_any_key = !candidate.key.blocking_key.pins_key();
-        let is_throttled = matches!(line, Some(Line::Throttled { .. }));
+        let is_throttled = matches!(line, Some(WaitLine::Throttled { .. }));
         (accepts_any_key || is_throttled) && due.is_some_and(|due| due <= RECHECK_AFTER)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A *round* is one pass over the queue. It collects the responses in `turns`, and may check only a bounded number of requests.
 
-use tollgate_limiter::{CommandOutcome, CommandResult, Denial, Limiter, Line, Nanos, ResourceName};
+use tollgate_limiter::{CommandOutcome, CommandResult, Denial, Limiter, Nanos, ResourceName, WaitLine};
 
 use super::round::TurnRound;
 use crate::{Turn, WaiterId, WaitingQueue};
@@ -115,10 +115,13 @@ impl<C> WaitingQueue<C> {
 
 /// Builds the denial for a request that only other waiters block. The client should retry when `line` is checked next, in
 /// `due_in`.
-fn others_wait(line: Option<&Line>, due_in: Option<Nanos>) -> Denial {
+fn others_wait(line: Option<&WaitLine>, due_in: Option<Nanos>) -> Denial {
     let limit = line.and_then(|line| match line {
-        Line::Limit { limit, .. } => Some(limit.clone()),
-        Line::Gate { .. } | Line::Throttled { .. } | Line::Call { .. } | Line::Retry { .. } => None,
+        WaitLine::Limit { limit, .. } => Some(limit.clone()),
+        WaitLine::Gate { .. }
+        | WaitLine::Throttled { .. }
+        | WaitLine::Call { .. }
+        | WaitLine::Retry { .. } => None,
     });
     Denial::others_wait(limit, due_in.unwrap_or(Nanos::ZERO).max(RETRY_AFTER_MIN))
 }

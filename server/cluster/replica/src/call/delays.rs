@@ -1,7 +1,9 @@
 //! Why the requests for a resource wait or are denied, and how long its calls take.
 
 use minicbor::{Decode, Encode};
-use tollgate_limiter::{AdvertisedLimit, BudgetName, Denial, DenialReason, Label, LimitName, Line, Nanos};
+use tollgate_limiter::{
+    AdvertisedLimit, BudgetName, Denial, DenialReason, Label, LimitName, Nanos, WaitLine,
+};
 
 /// A resource lists at most this many combinations of a consumer and an obstacle.
 const BLOCKED_MAX: usize = 16;
@@ -143,17 +145,17 @@ impl Durations {
     }
 }
 
-/// A waiting request stands in the `Line` of its obstacle.
-impl From<&Line> for Blocker {
-    fn from(line: &Line) -> Blocker {
+/// A waiting request stands in the `WaitLine` of its obstacle.
+impl From<&WaitLine> for Blocker {
+    fn from(line: &WaitLine) -> Blocker {
         match line {
-            Line::Limit { limit, budget: None, .. } => Blocker::Limit(Some(limit.clone())),
-            Line::Limit { limit, budget, .. } => Blocker::Budget(Some(limit.clone()), budget.clone()),
+            WaitLine::Limit { limit, budget: None, .. } => Blocker::Limit(Some(limit.clone())),
+            WaitLine::Limit { limit, budget, .. } => Blocker::Budget(Some(limit.clone()), budget.clone()),
             // A gate is a pause or an inactive key. With a budget, it is that budget's opening hours.
-            Line::Gate { budget: None, .. } => Blocker::Pause,
-            Line::Gate { budget, .. } => Blocker::Budget(None, budget.clone()),
-            Line::Throttled { .. } => Blocker::Restriction,
-            Line::Call { .. } | Line::Retry { .. } => Blocker::OtherCall,
+            WaitLine::Gate { budget: None, .. } => Blocker::Pause,
+            WaitLine::Gate { budget, .. } => Blocker::Budget(None, budget.clone()),
+            WaitLine::Throttled { .. } => Blocker::Restriction,
+            WaitLine::Call { .. } | WaitLine::Retry { .. } => Blocker::OtherCall,
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     apply::{
         Limiter,
         acquiring::request::{CallLabels, Demand},
-        waiting::line::Line,
+        waiting::line::WaitLine,
     },
     counter::{CounterParams, RateCounter},
     model::{CallOutcome, Label, LogVersion, Nanos, PermitId, ResourceName, Stamp, VendorAnswer, percent_of},
@@ -190,13 +190,13 @@ pub(crate) fn longest_block(
 
 /// Returns the wait line of each of the caller's counters that includes use by others. Feedback about the
 /// call may refund that use, so the queue must check these lines again.
-pub(crate) fn lines(state: &ResourceState, caller: &CallLabels) -> Vec<Line> {
+pub(crate) fn lines(state: &ResourceState, caller: &CallLabels) -> Vec<WaitLine> {
     let mut lines = Vec::new();
     for (limit, LimitState { by_others, .. }) in state.effective.limits.iter().zip(&state.limits) {
         if let Some(scope_value) = caller.scope_value(limit.scope)
             && by_others.contains(&scope_value)
         {
-            lines.push(Line::Limit { limit: limit.name.clone(), scope_value, budget: None });
+            lines.push(WaitLine::Limit { limit: limit.name.clone(), scope_value, budget: None });
         }
     }
     lines

@@ -3,7 +3,7 @@
 //! The leader's queue uses the result to
 //! decide which waiting requests to check again.
 
-use super::line::{Line, with_any_key};
+use super::line::{WaitLine, with_any_key};
 use crate::{
     apply::{
         Limiter, acquiring::request::CallLabels, feedback::use_by_others, permits::arrival::was_answered,
@@ -22,7 +22,7 @@ pub struct Freed {
     pub resource: ResourceName,
     /// The wait lines in which a request may now be granted. An entry with `budget: None` also covers the
     /// lines in which individual budgets wait for the same limit or pause.
-    pub lines: Vec<Line>,
+    pub lines: Vec<WaitLine>,
 }
 
 /// What a command about a permit may change, apart from the permit's slots.
@@ -94,10 +94,10 @@ impl Limiter {
 
         // Identical requests that want to share the result, and retries, wait for the call itself.
         if let Some(key) = &permit.coalesce_key {
-            lines.push(Line::Call { key: key.clone() });
+            lines.push(WaitLine::Call { key: key.clone() });
         }
         if let Some(call) = permit.call_id {
-            lines.push(Line::Retry { call });
+            lines.push(WaitLine::Retry { call });
         }
         Some(Freed { resource: permit.resource.clone(), lines })
     }
@@ -132,14 +132,14 @@ impl Limiter {
 }
 
 /// The wait line of one counter. `None` if an edit has removed its limit.
-fn limit_line(state: &ResourceState, id: LimitId, scope_value: &Label) -> Option<Line> {
+fn limit_line(state: &ResourceState, id: LimitId, scope_value: &Label) -> Option<WaitLine> {
     let limit = &state.effective.limits[state.position(id)?];
-    Some(Line::Limit { limit: limit.name.clone(), scope_value: scope_value.clone(), budget: None })
+    Some(WaitLine::Limit { limit: limit.name.clone(), scope_value: scope_value.clone(), budget: None })
 }
 
 /// The lines of the requests that wait for a circuit breaker's test call to finish. If `changes_pace` is set, also the lines of
 /// the requests that are slowed down after a vendor's refusal.
-fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: bool) -> Vec<Line> {
+fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: bool) -> Vec<WaitLine> {
     let key = caller.key;
     let mut scopes = Vec::new();
     if state.conditions.awaits_probes(key) || (changes_pace && state.conditions.is_paced(key)) {
@@ -153,18 +153,18 @@ fn throttled_lines(state: &ResourceState, caller: &CallLabels, changes_pace: boo
     if changes_pace && !state.restrictions.is_empty() {
         scopes.extend(caller.scope_with_endpoint().groups(state.restrictions.shapes()));
     }
-    scopes.into_iter().flat_map(with_any_key).map(|calls| Line::Throttled { calls }).collect()
+    scopes.into_iter().flat_map(with_any_key).map(|calls| WaitLine::Throttled { calls }).collect()
 }
 
 /// The lines of the requests that accept any of the resource's keys. In a line, an empty label stands for any key.
-fn any_key_lines(state: &ResourceState) -> Vec<Line> {
+fn any_key_lines(state: &ResourceState) -> Vec<WaitLine> {
     if state.effective.keys.is_empty() {
         return Vec::new();
     }
     let mut lines = Vec::new();
     for limit in &state.effective.limits {
         if limit.scope == Scope::Key {
-            lines.push(Line::Limit {
+            lines.push(WaitLine::Limit {
                 limit: limit.name.clone(),
                 scope_value: Label::default(),
                 budget: None,
@@ -172,8 +172,8 @@ fn any_key_lines(state: &ResourceState) -> Vec<Line> {
         }
     }
     // Requests in this line wait for a pause to end, or for a key to become active.
-    lines.push(Line::Gate { key: Label::default(), budget: None });
-    lines.push(Line::Throttled { calls: CallScope::default() });
+    lines.push(WaitLine::Gate { key: Label::default(), budget: None });
+    lines.push(WaitLine::Throttled { calls: CallScope::default() });
     lines
 }
 

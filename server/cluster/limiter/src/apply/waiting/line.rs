@@ -7,7 +7,7 @@ use crate::model::{BudgetName, CallId, CallScope, CoalesceKey, Label, LimitName}
 
 /// A wait line: the part of the queue that holds the requests blocked by one cause, such as one limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Line {
+pub enum WaitLine {
     /// Waits for a pause to end, a key to become active, or a budget to open. Requests in this line compete for no capacity, so
     /// they block no other requests.
     Gate {

@@ -1,10 +1,10 @@
 //! Determines in which wait line a denied request waits, and when to check it again.
 //!
 //! A request with an empty key accepts any key.
-//! A request at a shut gate waits in `Line::Throttled`
-//! for a circuit breaker, a reduced rate or the pause of a group of calls, and otherwise in `Line::Gate`.
+//! A request at a shut gate waits in `WaitLine::Throttled`
+//! for a circuit breaker, a reduced rate or the pause of a group of calls, and otherwise in `WaitLine::Gate`.
 
-use super::line::Line;
+use super::line::WaitLine;
 use crate::{
     apply::{
         Limiter,
@@ -30,7 +30,7 @@ const RECHECK_INTERVAL: Nanos = Nanos::from_millis(100);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
     /// The wait line that the request joins.
-    pub line: Line,
+    pub line: WaitLine,
     /// How long until the queue should check the blocked request again. This is the exact time until it can be granted, if no
     /// other command arrives. It may be shorter in cases where a release would not trigger a check. `None` if only an operator
     /// can unblock the request.
@@ -45,14 +45,14 @@ impl Limiter {
             && denial.reason == DenialReason::CallUnderWay
             && let Some(wait) = self.retry_waits_for(acquire, self.now.max(stamp).cluster)
         {
-            return Obstacle { line: Line::Retry { call }, frees_in: Some(wait) };
+            return Obstacle { line: WaitLine::Retry { call }, frees_in: Some(wait) };
         }
         // A request may list alternative resources. Continue with the one that the denial is about.
         let denied_request = acquire.choice(denial.alternative);
         let acquire = denied_request.as_deref().unwrap_or(acquire);
         let mut obstacle = self.basic_obstacle(denial, acquire);
         let is_key_unavailable =
-            matches!(&obstacle.line, Line::Gate { budget: None, .. } | Line::Throttled { .. });
+            matches!(&obstacle.line, WaitLine::Gate { budget: None, .. } | WaitLine::Throttled { .. });
         let Some(state) = self.resources.get(&acquire.resource) else { return obstacle };
         let now = self.now.max(stamp);
         let accepts_any_key = acquire.key.is_empty();
@@ -62,11 +62,11 @@ impl Limiter {
         // Give a paused retry its own line, or it would block new calls, which go first to test whether the vendor is back.
         // A retry that waits for a limit of another key stays in that limit's line, to get the capacity that is released there.
         if let Some(call) = acquire.call_id
-            && !matches!(obstacle.line, Line::Limit { .. })
+            && !matches!(obstacle.line, WaitLine::Limit { .. })
             && let DenialReason::Paused { key, .. } = &denial.reason
             && restrict::is_paused(state, acquire, key, now.cluster)
         {
-            return Obstacle { line: Line::Retry { call }, ..obstacle };
+            return Obstacle { line: WaitLine::Retry { call }, ..obstacle };
         }
         if !accepts_any_key {
             return obstacle;
@@ -112,7 +112,7 @@ impl Limiter {
         if denial.reason == DenialReason::CallUnderWay
             && let Some(key) = self.team_coalesce_key(acquire)
         {
-            return Obstacle { line: Line::Call { key }, frees_in: denial.retry_after };
+            return Obstacle { line: WaitLine::Call { key }, frees_in: denial.retry_after };
         }
         let requested_key = acquire.key.clone();
         // Find the details of the limit that caused the denial. If it is listed several times, take the entry with the longest
@@ -130,7 +130,7 @@ impl Limiter {
             },
             // The whole key or resource is paused.
             (DenialReason::Paused { pause, .. }, _) => {
-                Obstacle { line: Line::Gate { key: requested_key, budget: None }, frees_in: pause.left }
+                Obstacle { line: WaitLine::Gate { key: requested_key, budget: None }, frees_in: pause.left }
             }
             (DenialReason::CircuitOpen { key: blocked_key, circuit }, _) => Obstacle {
                 line: throttled_line(blocked_key, None, requested_key),
@@ -144,7 +144,7 @@ impl Limiter {
             (DenialReason::BudgetExhausted { budget }, Some(exhausted)) => match exhausted.budget {
                 // The consumer's budget is outside its scheduled hours.
                 Some(BudgetCause::Schedule) => Obstacle {
-                    line: Line::Gate { key: requested_key, budget: budget.clone() },
+                    line: WaitLine::Gate { key: requested_key, budget: budget.clone() },
                     frees_in: denial.retry_after,
                 },
                 // The budget has used its maximum share of the limit.
@@ -154,7 +154,7 @@ impl Limiter {
             },
             (_, Some(exhausted)) => self.limit_or_share_obstacle(acquire, exhausted),
             (_, None) => Obstacle {
-                line: Line::Gate { key: requested_key, budget: None },
+                line: WaitLine::Gate { key: requested_key, budget: None },
                 frees_in: denial.retry_after,
             },
         }
@@ -185,20 +185,20 @@ impl Limiter {
         let is_by_key = resource.is_some_and(|resource| counts_by_key(resource, &exhausted.limit));
         let any_key = is_by_key && acquire.key.is_empty();
         let scope_value = if any_key { Label::default() } else { exhausted.scope_value.clone() };
-        let line = Line::Limit { limit: exhausted.limit.clone(), scope_value, budget };
+        let line = WaitLine::Limit { limit: exhausted.limit.clone(), scope_value, budget };
         Obstacle { line, frees_in: Some(exhausted.retry_after) }
     }
 }
 
 /// The wait line for a group of `calls`, or for all calls if that is `None`. An empty `blocked_key` means that the whole resource
 /// is affected, so the requests for all keys share one line.
-fn throttled_line(blocked_key: &Label, calls: Option<&CallScope>, requested_key: Label) -> Line {
+fn throttled_line(blocked_key: &Label, calls: Option<&CallScope>, requested_key: Label) -> WaitLine {
     let key = if blocked_key.is_empty() { Label::default() } else { requested_key };
     let calls = match calls {
         Some(calls) => CallScope { key, ..calls.clone() },
         None => CallScope::of_key(key),
     };
-    Line::Throttled { calls }
+    WaitLine::Throttled { calls }
 }
 
 /// Moves a request that accepts any key to a separate wait line if the vendor has refused its kind of call on
@@ -210,7 +210,7 @@ fn separate_if_refused_on_a_key(
     now: Stamp,
     obstacle: Obstacle,
 ) -> Obstacle {
-    let Line::Limit { limit, .. } = &obstacle.line else { return obstacle };
+    let WaitLine::Limit { limit, .. } = &obstacle.line else { return obstacle };
     if !counts_by_key(&state.effective, limit) {
         return obstacle;
     }
@@ -221,7 +221,7 @@ fn separate_if_refused_on_a_key(
             && let DenialReason::Paused { calls, .. } | DenialReason::Paced { calls, .. } = reason
             && let Some(calls) = calls
         {
-            let line = Line::Throttled { calls: CallScope { key: Label::default(), ..*calls } };
+            let line = WaitLine::Throttled { calls: CallScope { key: Label::default(), ..*calls } };
             let frees_in = obstacle.frees_in.map_or(RECHECK_INTERVAL, |wait| wait.min(RECHECK_INTERVAL));
             return Obstacle { line, frees_in: Some(frees_in) };
         }

@@ -6,7 +6,7 @@
 use smallvec::SmallVec;
 
 use super::{
-    line::{Line, with_any_key},
+    line::{WaitLine, with_any_key},
     turns,
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Passage {
     /// The wait line whose requests compete for this capacity.
-    pub line: Line,
+    pub line: WaitLine,
     /// The amount debited. At least 1.
     pub amount: u64,
     /// How long until the request fits in the reserve of its consumer's budget. From then on, it can bypass
@@ -105,7 +105,7 @@ fn throttled_passages(
     scopes.sort();
     scopes.dedup();
     scopes.into_iter().map(move |calls| Passage {
-        line: Line::Throttled { calls },
+        line: WaitLine::Throttled { calls },
         amount,
         covered_in: None,
         turn_in: Nanos::ZERO,
@@ -141,7 +141,7 @@ fn limit_passages(
         let any_key = (limit.scope == Scope::Key).then(Label::default);
         for scope_value in std::iter::once(&demand.scope_value).chain(&any_key) {
             if budget.is_some() {
-                let line = Line::Limit {
+                let line = WaitLine::Limit {
                     limit: limit.name.clone(),
                     scope_value: scope_value.clone(),
                     budget: budget.cloned(),
@@ -149,8 +149,11 @@ fn limit_passages(
                 passages.push(Passage { line, amount: demand.amount, covered_in: None, turn_in });
             }
             if !fits_in_reserve {
-                let line =
-                    Line::Limit { limit: limit.name.clone(), scope_value: scope_value.clone(), budget: None };
+                let line = WaitLine::Limit {
+                    limit: limit.name.clone(),
+                    scope_value: scope_value.clone(),
+                    budget: None,
+                };
                 passages.push(Passage { line, amount: demand.amount, covered_in, turn_in });
             }
         }
